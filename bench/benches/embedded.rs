@@ -10,11 +10,8 @@ use ringwood_net::{Cluster, ClusterOptions};
 
 /// The median time of an append with one in flight, in nanoseconds.
 async fn append_p50(dir: &Path, count: usize) -> f64 {
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: vec!["a".into()],
-        ..ClusterOptions::default()
-    };
+    let options =
+        ClusterOptions { node_count: 1, logs: vec!["a".into()], ..ClusterOptions::default() };
     let cluster = Cluster::start(dir, options).expect("the node starts");
     let log = cluster.connect().await.expect("the node answers").log("a");
     let mut times = Vec::new();
@@ -26,11 +23,7 @@ async fn append_p50(dir: &Path, count: usize) -> f64 {
     }
     cluster.stop().expect("a clean stop");
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
-    times[warm_up_count..]
-        .select_nth_unstable(count / 2)
-        .1
-        .as_secs_f64()
-        * 1e9
+    times[warm_up_count..].select_nth_unstable(count / 2).1.as_secs_f64() * 1e9
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -39,11 +32,8 @@ async fn main() {
     let (round_count, count) = if is_bench { (3, 70_000) } else { (1, 10) };
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let dir = base.join(format!("ringwood-embedded-{}", std::process::id()));
-    let options = FloorOptions {
-        round_count: 1,
-        sample_count: count.min(5_000),
-        ..FloorOptions::new(base)
-    };
+    let options =
+        FloorOptions { round_count: 1, sample_count: count.min(5_000), ..FloorOptions::new(base) };
     let mut rounds = Vec::new();
     for _ in 0..round_count {
         let floor = floor::measure(&options).expect("the disk works");

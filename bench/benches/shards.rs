@@ -38,9 +38,7 @@ const REPLY_SIZE: usize = HEADER_SIZE + padded(size_of::<ArchivedAppendReply>())
 const OUTCOME_AT: usize = HEADER_SIZE + std::mem::offset_of!(ArchivedAppendReply, outcome);
 
 fn cpu_seconds(clock: ClockId) -> f64 {
-    Duration::try_from(clock_gettime(clock))
-        .expect("a positive time")
-        .as_secs_f64()
+    Duration::try_from(clock_gettime(clock)).expect("a positive time").as_secs_f64()
 }
 
 /// Connects to a shard, and encodes appends for the logs that it holds in a node with two shards.
@@ -68,10 +66,7 @@ fn prepare(address: &str, shard: u16, append_count: usize) -> (TcpStream, Vec<By
     };
     let mut payload = Vec::new();
     write_record(&mut payload, &[7; 16]);
-    let claim = PayloadClaim {
-        size: payload.len() as u32,
-        sum: crc32c(&payload),
-    };
+    let claim = PayloadClaim { size: payload.len() as u32, sum: crc32c(&payload) };
     let mut batches = vec![BytesMut::new(); append_count / BATCH_COUNT];
     for number in 0..append_count {
         let append = Append {
@@ -95,9 +90,7 @@ fn drive(mut socket: &TcpStream, batches: &[BytesMut]) -> f64 {
     let mut replies = vec![0; BATCH_COUNT * REPLY_SIZE];
     for step in 0..batches.len() + WINDOW {
         if step >= WINDOW {
-            socket
-                .read_exact(&mut replies)
-                .expect("a reply to every append");
+            socket.read_exact(&mut replies).expect("a reply to every append");
             assert!(
                 replies
                     .chunks(REPLY_SIZE)
@@ -113,16 +106,10 @@ fn drive(mut socket: &TcpStream, batches: &[BytesMut]) -> f64 {
 
 /// Appends per second, and the node's CPU nanoseconds per append.
 fn measure(dir: &Path, shard_count: usize, append_count: usize) -> [f64; 2] {
-    let options = ClusterOptions {
-        node_count: 1,
-        buffered_io: true,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions { node_count: 1, buffered_io: true, ..ClusterOptions::default() };
     let cluster =
         Cluster::start_sharded(dir, options.clone(), shard_count).expect("the node starts");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let client = Client::builder()
             .endpoints(cluster.endpoints())
@@ -136,20 +123,13 @@ fn measure(dir: &Path, shard_count: usize, append_count: usize) -> [f64; 2] {
     let loads = [0, 1].map(|shard| prepare(&cluster.endpoints()[0], shard, append_count / 2));
     let (started, cpu_before) = (Instant::now(), cpu_seconds(ClockId::ProcessCPUTime));
     let generator_cpu: f64 = std::thread::scope(|scope| {
-        let threads = loads
-            .each_ref()
-            .map(|(socket, batches)| scope.spawn(|| drive(socket, batches)));
-        threads
-            .map(|thread| thread.join().expect("all appends commit"))
-            .iter()
-            .sum()
+        let threads =
+            loads.each_ref().map(|(socket, batches)| scope.spawn(|| drive(socket, batches)));
+        threads.map(|thread| thread.join().expect("all appends commit")).iter().sum()
     });
     let node_cpu = cpu_seconds(ClockId::ProcessCPUTime) - cpu_before - generator_cpu;
     let count = append_count as f64;
-    let result = [
-        count / started.elapsed().as_secs_f64(),
-        node_cpu * 1e9 / count,
-    ];
+    let result = [count / started.elapsed().as_secs_f64(), node_cpu * 1e9 / count];
     cluster.stop().expect("a clean stop");
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
     result

@@ -69,9 +69,7 @@ impl<T> Annotated<T> {
         let readers = readers.map(|(row, run)| ("reader", run, row));
         let delivery = self.delivery.iter().zip(1..);
         let delivery = delivery.map(|(it, run)| ("delivery", run, &it.summary));
-        delivery
-            .chain(readers)
-            .chain(hiccups.map(|(row, run)| ("hiccup", run, row)))
+        delivery.chain(readers).chain(hiccups.map(|(row, run)| ("hiccup", run, row)))
     }
 }
 
@@ -155,13 +153,8 @@ impl Objective {
         runs: Annotated<Vec<Report>>,
     ) -> Annotated<ObjectiveReport> {
         let all = runs.document.iter().enumerate();
-        let missed_by = all
-            .map(|(at, run)| self.missed_with(run, runs.delivery.get(at)))
-            .collect();
-        runs.map(|runs| ObjectiveReport {
-            missed_by,
-            ..ObjectiveReport::new(self, search, runs)
-        })
+        let missed_by = all.map(|(at, run)| self.missed_with(run, runs.delivery.get(at))).collect();
+        runs.map(|runs| ObjectiveReport { missed_by, ..ObjectiveReport::new(self, search, runs) })
     }
 }
 
@@ -199,10 +192,7 @@ impl<T: Series> Display for Annotated<T> {
         for (causes, run) in self.causes.iter().zip(1..) {
             if let Some(causes) = causes {
                 let (all, slowest) = (causes.all.longest(), causes.slowest.longest());
-                writeln!(
-                    f,
-                    "run {run}, longest: {all}; in the slowest 1 %: {slowest}"
-                )?;
+                writeln!(f, "run {run}, longest: {all}; in the slowest 1 %: {slowest}")?;
             }
         }
         self.document.fmt(f)
@@ -220,16 +210,8 @@ mod tests {
         run.add_latencies(&measured(0).tally, None, None, None);
         let text = run.to_string();
         assert!(!text.contains("n/a"), "{text}");
-        let line = text
-            .lines()
-            .find(|line| line.starts_with("response"))
-            .unwrap();
+        let line = text.lines().find(|line| line.starts_with("response")).unwrap();
         let words: Vec<_> = line.split_whitespace().collect();
-        assert_eq!(
-            words,
-            [
-                "response", "500.2", "500.2", "500.2", "~500.2", "~500.2", "500.2"
-            ]
-        );
+        assert_eq!(words, ["response", "500.2", "500.2", "500.2", "~500.2", "~500.2", "500.2"]);
     }
 }

@@ -20,11 +20,7 @@ const COUNT_MIN: u64 = 100;
 /// The leader's sequential stages. Its disk write runs in parallel with them.
 const LEADER: [Stage; 3] = [Stage::LeaderTurn, Stage::Quorum, Stage::Acknowledge];
 /// A follower's stages, which all fall within the leader's `Quorum` stage.
-const FOLLOWER: [Stage; 3] = [
-    Stage::FollowerTurn,
-    Stage::FollowerDisk,
-    Stage::FollowerAnswer,
-];
+const FOLLOWER: [Stage; 3] = [Stage::FollowerTurn, Stage::FollowerDisk, Stage::FollowerAnswer];
 
 /// The latency of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,11 +73,7 @@ impl Breakdown {
         service: Option<&Latencies>,
     ) -> Option<Self> {
         let mut stages = BTreeMap::new();
-        for stage in LEADER
-            .into_iter()
-            .chain([Stage::LeaderDisk])
-            .chain(FOLLOWER)
-        {
+        for stage in LEADER.into_iter().chain([Stage::LeaderDisk]).chain(FOLLOWER) {
             let span = StageSpan::between(stage, before, after)?;
             stages.insert(stage.word().to_owned(), span);
         }
@@ -89,22 +81,15 @@ impl Breakdown {
             let parts = parts.iter().map(|stage| stages[stage.word()].mean_us);
             parts.sum()
         };
-        let service_us = service.map_or_else(
-            || tenth(sum(&LEADER)),
-            |service| tenth(service.histogram().mean() / 1e3),
-        );
+        let service_us = service
+            .map_or_else(|| tenth(sum(&LEADER)), |service| tenth(service.histogram().mean() / 1e3));
         let remainder = |whole: f64, part: f64| tenth((whole - part).max(0.0));
         let quorum_us = stages[Stage::Quorum.word()].mean_us;
         let client_and_wire_us = remainder(service_us, sum(&LEADER));
         let peer_and_wire_us = remainder(quorum_us, sum(&FOLLOWER));
-        let mut parts = vec![
-            ("client_and_wire", client_and_wire_us),
-            ("peer_and_wire", peer_and_wire_us),
-        ];
-        for stage in [Stage::LeaderTurn, Stage::Acknowledge]
-            .into_iter()
-            .chain(FOLLOWER)
-        {
+        let mut parts =
+            vec![("client_and_wire", client_and_wire_us), ("peer_and_wire", peer_and_wire_us)];
+        for stage in [Stage::LeaderTurn, Stage::Acknowledge].into_iter().chain(FOLLOWER) {
             parts.push((stage.word(), stages[stage.word()].mean_us));
         }
         let longest = parts.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
@@ -239,10 +224,7 @@ pub(crate) mod tests {
             p99_ns: us * 2_000,
             stage: stage.code(),
         });
-        let status = Status {
-            stages: stages.collect(),
-            ..Status::default()
-        };
+        let status = Status { stages: stages.collect(), ..Status::default() };
         NodeReport {
             node: Some(NodeId(id)),
             name: format!("node-{id}"),
@@ -287,17 +269,9 @@ pub(crate) mod tests {
 
     #[test]
     fn parts_add_up_to_the_service_time() {
-        let before = [
-            leader(1_000),
-            follower(2, 5_000, 900),
-            follower(3, 1_000, 200),
-        ];
+        let before = [leader(1_000), follower(2, 5_000, 900), follower(3, 1_000, 200)];
         // Node 2 has restarted, which reset its counters.
-        let after = [
-            leader(2_000),
-            follower(2, 1_000, 240),
-            follower(3, 2_000, 200),
-        ];
+        let after = [leader(2_000), follower(2, 1_000, 240), follower(3, 2_000, 200)];
         let breakdown =
             Breakdown::new(&before, &after, Some(&service(400))).expect("enough samples");
         assert_eq!(breakdown.stages["quorum"].count, 1_000);
@@ -305,21 +279,12 @@ pub(crate) mod tests {
         assert_eq!(breakdown.stages["follower_disk"].p99_us, 480.0);
         assert!((breakdown.service_us - 400.0).abs() < 1.0);
         let remainder = breakdown.service_us - 315.0;
-        assert!(
-            (breakdown.client_and_wire_us - remainder).abs() < 0.2,
-            "{breakdown:?}"
-        );
+        assert!((breakdown.client_and_wire_us - remainder).abs() < 0.2, "{breakdown:?}");
         assert_eq!(breakdown.peer_and_wire_us, 300.0 - 244.0);
-        assert_eq!(
-            (&*breakdown.longest, breakdown.longest_us),
-            ("follower_disk", 220.0)
-        );
+        assert_eq!((&*breakdown.longest, breakdown.longest_us), ("follower_disk", 220.0));
         let page = breakdown.to_string();
         assert!(page.contains("mean us of 1000 appends"), "{page}");
-        assert!(
-            page.contains("    follower_disk         220.0   55 %"),
-            "{page}"
-        );
+        assert!(page.contains("    follower_disk         220.0   55 %"), "{page}");
         let others = Breakdown::new(&before, &after, None).expect("enough samples");
         assert_eq!((others.service_us, others.client_and_wire_us), (315.0, 0.0));
     }

@@ -112,13 +112,7 @@ impl Causes {
     ) -> Option<Self> {
         let mut timings = after.timings.clone();
         // The totals of a node that did not answer before would include earlier loads.
-        timings.retain(|node, own| {
-            before
-                .timings
-                .get(node)
-                .map(|it| own.subtract(it))
-                .is_some()
-        });
+        timings.retain(|node, own| before.timings.get(node).map(|it| own.subtract(it)).is_some());
         let split = |share: f64| {
             let mut means = slowest_means(&timings, share)?;
             let [response, service, slip] = tally.map_or([0.0; 3], |it| {
@@ -140,10 +134,7 @@ impl Causes {
             let parts = parts.into_iter().chain(of_nodes);
             Some(Split::new(parts.chain([("unexplained", None, rest)])))
         };
-        Some(Self {
-            all: split(1.0)?,
-            slowest: split(0.01)?,
-        })
+        Some(Self { all: split(1.0)?, slowest: split(0.01)? })
     }
 
     /// The breakdown by stage. It sees no wait in the client, so its longest part comes from `causes`.
@@ -170,11 +161,7 @@ fn slowest_means(timings: &BTreeMap<NodeId, Timings>, share: f64) -> Option<Mean
         (timings.tables.iter()).map(move |(node, rows)| (*leader, *node, rows))
     });
     let row_count = tables.clone().map(|it| it.2.len()).max()?;
-    let rows_at = |at: usize| {
-        tables
-            .clone()
-            .filter_map(move |it| Some((it, it.2.get(at)?)))
-    };
+    let rows_at = |at: usize| tables.clone().filter_map(move |it| Some((it, it.2.get(at)?)));
     let count_at = |at: usize| rows_at(at).map(|(_, row)| row.0 as f64).sum::<f64>();
     let count: f64 = (0..row_count).map(count_at).sum();
     let (mut means, mut wanted) = (Means::new(), count * share);
@@ -212,16 +199,10 @@ fn slowest_mean(latencies: &Latencies, share: f64) -> f64 {
 
 impl Split {
     fn new<'a>(parts_ns: impl Iterator<Item = (&'a str, Option<String>, f64)>) -> Self {
-        let parts = parts_ns.map(|(part, node, ns)| Cause {
-            part: part.into(),
-            node,
-            us: tenth(ns / 1e3),
-        });
+        let parts =
+            parts_ns.map(|(part, node, ns)| Cause { part: part.into(), node, us: tenth(ns / 1e3) });
         let parts: Vec<Cause> = parts.filter(|it| it.us > 0.0).collect();
-        Self {
-            mean_us: tenth(parts.iter().map(|it| it.us).sum()),
-            parts,
-        }
+        Self { mean_us: tenth(parts.iter().map(|it| it.us).sum()), parts }
     }
 
     /// The longest part, over all nodes. Its `node` lists those with at least a quarter of its time.
@@ -233,9 +214,7 @@ impl Split {
         let part = parts.max_by(|a, b| sum(a).total_cmp(&sum(b)));
         let part = part.unwrap_or("unexplained");
         let most = of(part).iter().map(|it| it.us).fold(0.0, f64::max);
-        let large = of(part)
-            .into_iter()
-            .filter(|it| it.us >= most.min(sum(part) / 4.0));
+        let large = of(part).into_iter().filter(|it| it.us >= most.min(sum(part) / 4.0));
         let nodes = Vec::from_iter(large.filter_map(|it| it.node.as_deref()));
         Cause {
             part: part.into(),
@@ -260,10 +239,7 @@ impl Split {
 /// For a run without causes. The `quorum` stage is replaced by its parts.
 impl From<&Breakdown> for Split {
     fn from(breakdown: &Breakdown) -> Self {
-        let parts = breakdown
-            .parts()
-            .into_iter()
-            .filter(|it| it.name != "quorum");
+        let parts = breakdown.parts().into_iter().filter(|it| it.name != "quorum");
         Self::new(parts.map(|it| (it.name, None, it.us * 1e3)))
     }
 }
@@ -274,13 +250,10 @@ pub(crate) fn labels<'a>(splits: impl Iterator<Item = &'a Split>) -> Vec<String>
     for split in splits {
         let mut at = 0;
         for label in split.parts.iter().map(Cause::to_string) {
-            at = 1 + labels
-                .iter()
-                .position(|it| *it == label)
-                .unwrap_or_else(|| {
-                    labels.insert(at, label);
-                    at
-                });
+            at = 1 + labels.iter().position(|it| *it == label).unwrap_or_else(|| {
+                labels.insert(at, label);
+                at
+            });
         }
     }
     labels
@@ -332,10 +305,7 @@ pub(crate) mod tests {
                 rows[at].1[part as usize] += count * us * 1_000;
             }
         }
-        Snapshot {
-            statuses: Vec::new(),
-            timings: [(NodeId(1), timings)].into(),
-        }
+        Snapshot { statuses: Vec::new(), timings: [(NodeId(1), timings)].into() }
     }
 
     /// Each entry has a count, and the slip and the service time in us.

@@ -23,11 +23,8 @@ const INTERVAL_COUNT_MIN: usize = 8;
 const FACTOR_MAX: f64 = 2.0;
 
 /// The rows of latencies, each with the start of its figures' names.
-const ROWS: [(&str, &str); 3] = [
-    ("response", ""),
-    ("delivery", "delivery_"),
-    ("reader", "reader_"),
-];
+const ROWS: [(&str, &str); 3] =
+    [("response", ""), ("delivery", "delivery_"), ("reader", "reader_")];
 const SHARES: [(Share, &str); 4] = [
     (Share::P50, "p50_us"),
     (Share::P90, "p90_us"),
@@ -97,10 +94,7 @@ impl Difference {
                 None => all.doubt(format!("only the first result has the {}", load.name)),
             }
         }
-        for load in new
-            .iter()
-            .filter(|load| !old.iter().any(|it| is_pair(it, load)))
-        {
+        for load in new.iter().filter(|load| !old.iter().any(|it| is_pair(it, load))) {
             all.caution(format!("only the second result has the {}", load.name));
         }
         for (name, loads) in [("first", old), ("second", new)] {
@@ -114,12 +108,7 @@ impl Difference {
                 ));
             }
         }
-        all.verdict = all
-            .rows
-            .iter()
-            .map(|row| row.verdict)
-            .max()?
-            .max(all.verdict);
+        all.verdict = all.rows.iter().map(|row| row.verdict).max()?.max(all.verdict);
         Some(all)
     }
 
@@ -137,22 +126,10 @@ impl Difference {
                 self.doubt(format!("only the first result has the row {row}"));
             }
             // Few runs are long enough for a p99.9, so it counts only if one is.
-            let mut summaries = old
-                .runs
-                .iter()
-                .chain(&new.runs)
-                .filter_map(|it| summary(it, row));
+            let mut summaries = old.runs.iter().chain(&new.runs).filter_map(|it| summary(it, row));
             let has_p999 = summaries.any(|it| it.p999_us.is_some());
-            for (share, name) in SHARES
-                .into_iter()
-                .filter(|it| it.0 != Share::P999 || has_p999)
-            {
-                self.add_row(
-                    format!("{prefix}{name}"),
-                    Figure::Latency(row, share),
-                    old,
-                    new,
-                );
+            for (share, name) in SHARES.into_iter().filter(|it| it.0 != Share::P999 || has_p999) {
+                self.add_row(format!("{prefix}{name}"), Figure::Latency(row, share), old, new);
             }
         }
     }
@@ -163,11 +140,7 @@ impl Difference {
             return;
         };
         // With the rates exchanged, higher is worse for every figure.
-        let (low, high) = if figure == Figure::Rate {
-            (after, before)
-        } else {
-            (before, after)
-        };
+        let (low, high) = if figure == Figure::Rate { (after, before) } else { (before, after) };
         let is_far_worse = high.median > low.median * FACTOR_MAX;
         let verdict = match has_old && has_new {
             true if high.min > low.max => Verdict::Worse,
@@ -177,17 +150,9 @@ impl Difference {
         };
         if is_far_worse && verdict == Verdict::Unknown {
             self.may_be_worse = true;
-            self.caution(format!(
-                "{name} cannot be judged, but is more than twice as bad"
-            ));
+            self.caution(format!("{name} cannot be judged, but is more than twice as bad"));
         }
-        self.rows.push(Row {
-            load: old.name.clone(),
-            figure: name,
-            before,
-            after,
-            verdict,
-        });
+        self.rows.push(Row { load: old.name.clone(), figure: name, before, after, verdict });
     }
 
     fn caution(&mut self, text: String) {
@@ -228,11 +193,7 @@ impl Figure {
             return Some((run.document.acked_per_s, true));
         };
         let plain = summary(run, row)?;
-        let fallback = if row == "response" {
-            run.document.response_estimates()
-        } else {
-            plain
-        };
+        let fallback = if row == "response" { run.document.response_estimates() } else { plain };
         let estimate = estimated(run.estimates.first(), row, fallback).at(share);
         let known = plain.at(share);
         Some((known.or(estimate).unwrap_or(plain.max_us), known.is_some()))
@@ -255,18 +216,11 @@ impl Figure {
         let median = Spread::of(figures.iter().copied())?.median;
         let mut parts = Vec::new();
         for Run { document: run, .. } in runs.iter().filter(|_| runs.len() < RUN_COUNT_MIN) {
-            parts.extend(
-                run.intervals
-                    .iter()
-                    .filter_map(|it| self.of_interval(run, it)),
-            );
+            parts.extend(run.intervals.iter().filter_map(|it| self.of_interval(run, it)));
         }
         let is_enough = runs.len() >= RUN_COUNT_MIN || parts.len() >= INTERVAL_COUNT_MIN;
         let range = Spread::of(figures.into_iter().chain(parts))?;
-        Some((
-            Spread { median, ..range },
-            is_enough && !are_known.contains(&false),
-        ))
+        Some((Spread { median, ..range }, is_enough && !are_known.contains(&false)))
     }
 }
 
@@ -280,25 +234,11 @@ impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cell = |it: Spread| format!("{:.1} ({:.1} to {:.1})", it.median, it.min, it.max);
         for rows in self.rows.chunk_by(|a, b| a.load == b.load) {
-            writeln!(
-                f,
-                "{}\n{:18}{:36}{:36}  change",
-                rows[0].load, "", "before", "after"
-            )?;
-            for Row {
-                figure,
-                before,
-                after,
-                verdict,
-                ..
-            } in rows
-            {
+            writeln!(f, "{}\n{:18}{:36}{:36}  change", rows[0].load, "", "before", "after")?;
+            for Row { figure, before, after, verdict, .. } in rows {
                 let change = (after.median / before.median - 1.0) * 100.0;
                 let (before, after) = (cell(*before), cell(*after));
-                writeln!(
-                    f,
-                    "{figure:18}{before:36}{after:36}{change:+6.1} %  {verdict}"
-                )?;
+                writeln!(f, "{figure:18}{before:36}{after:36}{change:+6.1} %  {verdict}")?;
             }
         }
         for caution in &self.cautions {
@@ -376,9 +316,6 @@ mod tests {
         let text = Difference::new(&[before], &[after]).unwrap().to_string();
         let named = "another load: producers 1, then 2; subscribers 0, then 2; \
                      warm-up 2 s, then 0 s; --spin not given, then never\n";
-        assert!(
-            text.contains(named) && text.ends_with("verdict: worse"),
-            "{text}"
-        );
+        assert!(text.contains(named) && text.ends_with("verdict: worse"), "{text}");
     }
 }

@@ -117,10 +117,9 @@ impl MachineTime {
         let words = stat.lines().next().unwrap_or_default().split_whitespace();
         let ticks: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match ticks[..] {
-            [user, nice, system, _idle, _io_wait, hard, soft, stolen, ..] => Self {
-                busy: user + nice + system + hard + soft + stolen,
-                stolen,
-            },
+            [user, nice, system, _idle, _io_wait, hard, soft, stolen, ..] => {
+                Self { busy: user + nice + system + hard + soft + stolen, stolen }
+            }
             _ => Self { busy: 0, stolen: 0 },
         }
     }
@@ -137,11 +136,7 @@ impl MachineTime {
 pub fn command_line() -> String {
     let arguments = std::env::args_os().skip(1);
     let words = arguments.map(|argument| quote(&argument.to_string_lossy()));
-    ["ringwood".to_owned()]
-        .into_iter()
-        .chain(words)
-        .collect::<Vec<_>>()
-        .join(" ")
+    ["ringwood".to_owned()].into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
 fn quote(argument: &str) -> String {
@@ -153,16 +148,12 @@ fn quote(argument: &str) -> String {
 }
 
 fn cpu_of(cpuinfo: &str) -> String {
-    value_of(cpuinfo, "model name")
-        .unwrap_or("unknown")
-        .to_owned()
+    value_of(cpuinfo, "model name").unwrap_or("unknown").to_owned()
 }
 
 fn memory_of(meminfo: &str) -> u64 {
     let value = value_of(meminfo, "MemTotal").and_then(|value| value.strip_suffix(" kB"));
-    value
-        .and_then(|value| value.parse().ok())
-        .map_or(0, |size: u64| size << 10)
+    value.and_then(|value| value.parse().ok()).map_or(0, |size: u64| size << 10)
 }
 
 fn value_of<'a>(text: &'a str, key: &str) -> Option<&'a str> {
@@ -174,12 +165,7 @@ fn value_of<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 
 fn load_of(loadavg: &str) -> [f64; 3] {
     let mut words = loadavg.split_whitespace();
-    let mut next = || {
-        words
-            .next()
-            .and_then(|word| word.parse().ok())
-            .unwrap_or(0.0)
-    };
+    let mut next = || words.next().and_then(|word| word.parse().ok()).unwrap_or(0.0);
     [next(), next(), next()]
 }
 
@@ -215,15 +201,9 @@ pub(crate) mod tests {
     fn proc_files_are_parsed_and_may_be_empty() {
         let cpuinfo = "processor\t: 0\nmodel name\t: AMD EPYC 7763\nmodel name\t: other\n";
         assert_eq!(cpu_of(cpuinfo), "AMD EPYC 7763");
-        assert_eq!(
-            memory_of("MemTotal:       24000000 kB\nMemFree: 1 kB\n"),
-            24_576_000_000
-        );
+        assert_eq!(memory_of("MemTotal:       24000000 kB\nMemFree: 1 kB\n"), 24_576_000_000);
         assert_eq!(load_of("0.41 0.53 12.35 2/148 4711\n"), [0.41, 0.53, 12.35]);
-        assert_eq!(
-            (cpu_of(""), memory_of(""), load_of("")),
-            ("unknown".into(), 0, [0.0; 3])
-        );
+        assert_eq!((cpu_of(""), memory_of(""), load_of("")), ("unknown".into(), 0, [0.0; 3]));
     }
 
     #[test]

@@ -43,13 +43,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, in the order in which they are run and reported.
-    pub const ALL: [Self; 5] = [
-        Self::Kill,
-        Self::Freeze,
-        Self::Cut,
-        Self::Stall,
-        Self::Transfer,
-    ];
+    pub const ALL: [Self; 5] = [Self::Kill, Self::Freeze, Self::Cut, Self::Stall, Self::Transfer];
 
     /// The name used in reports.
     #[must_use]
@@ -103,11 +97,7 @@ pub struct Loss {
 
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "leader was {}, longest gap {:.1} ms",
-            self.leader, self.gap_ms
-        )?;
+        write!(f, "leader was {}, longest gap {:.1} ms", self.leader, self.gap_ms)?;
         match self.leaderless_ms {
             Some(_) => Ok(()),
             None => write!(f, ", no new leader was elected"),
@@ -252,9 +242,7 @@ impl KindReport {
         Some(Self {
             kind,
             trials: gaps.len() as u64,
-            unfollowed: of_kind()
-                .filter(|trial| trial.leaderless_ms.is_none())
-                .count() as u64,
+            unfollowed: of_kind().filter(|trial| trial.leaderless_ms.is_none()).count() as u64,
             histogram: bars(&gaps),
             gap: Spans::of(gaps)?,
             unhalted_trials: unhalted.len() as u64,
@@ -327,11 +315,7 @@ impl fmt::Display for Failover {
         writeln!(f, "{:<28}{}", "ms", heads.concat())?;
         for of_kind in &self.kinds {
             let (kind, trials) = (of_kind.kind.word(), of_kind.trials);
-            writeln!(
-                f,
-                "{kind:<10}longest gap       {}  {trials} trials",
-                of_kind.gap
-            )?;
+            writeln!(f, "{kind:<10}longest gap       {}  {trials} trials", of_kind.gap)?;
             if let Some(unhalted) = &of_kind.unhalted
                 && of_kind.unhalted_trials < trials
             {
@@ -356,11 +340,7 @@ impl fmt::Display for Failover {
                 writeln!(f, "{}", line.trim_end())?;
             }
             if of_kind.errors > 0 {
-                writeln!(
-                    f,
-                    "  {} appends failed or have an unknown outcome",
-                    of_kind.errors
-                )?;
+                writeln!(f, "  {} appends failed or have an unknown outcome", of_kind.errors)?;
             }
         }
         for caution in &self.cautions {
@@ -409,10 +389,7 @@ mod tests {
 
     fn report(trials: Vec<Trial>) -> Failover {
         let plan = Plan {
-            mode: Mode::Open {
-                rate_per_s: 1_000,
-                arrivals: Arrivals::Even,
-            },
+            mode: Mode::Open { rate_per_s: 1_000, arrivals: Arrivals::Even },
             payload: Payload::fixed(256).unwrap(),
             seed: 1,
             warmup: Duration::from_secs(2),
@@ -423,13 +400,7 @@ mod tests {
             spin: SpinMode::Never,
         };
         let command = "ringwood bench failover --rtt 2.5ms".into();
-        Failover::new(
-            &plan,
-            Duration::from_micros(2_500),
-            trials,
-            command,
-            sample(),
-        )
+        Failover::new(&plan, Duration::from_micros(2_500), trials, command, sample())
     }
 
     #[test]
@@ -469,10 +440,7 @@ mod tests {
         let text = report.to_string();
         assert!(text.contains("3 trials"), "{text}");
         let without_stalls = self::report(trials[..3].to_vec()).to_string();
-        assert!(
-            !without_stalls.contains("no host stall"),
-            "{without_stalls}"
-        );
+        assert!(!without_stalls.contains("no host stall"), "{without_stalls}");
     }
 
     #[test]
@@ -506,10 +474,7 @@ mod tests {
             let mut lines = text.lines();
             lines.any(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") == words)
         };
-        assert!(
-            line("kill longest gap 18.0 ~22.5 ~22.5 22.5 2 trials"),
-            "{text}"
-        );
+        assert!(line("kill longest gap 18.0 ~22.5 ~22.5 22.5 2 trials"), "{text}");
         assert!(line("without a leader ~40.0 ~40.0 ~40.0 40.0"), "{text}");
         assert!(line("2.5 ms added to round trips between nodes"), "{text}");
         assert!(line("up to 25 ms 1 #"), "{text}");

@@ -87,9 +87,7 @@ impl Future for FakePending {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         // If the fake was dropped, the outcome is unknown.
         let receiver = Pin::new(&mut self.0);
-        receiver
-            .poll(context)
-            .map(|outcome| outcome.unwrap_or(Outcome::Unknown))
+        receiver.poll(context).map(|outcome| outcome.unwrap_or(Outcome::Unknown))
     }
 }
 

@@ -34,10 +34,7 @@ pub struct Findings {
 
 impl Default for Findings {
     fn default() -> Self {
-        Self {
-            schema: SCHEMA,
-            documents: Vec::new(),
-        }
+        Self { schema: SCHEMA, documents: Vec::new() }
     }
 }
 
@@ -132,9 +129,7 @@ impl Document {
                 runs.sort_by_key(|run| run.document.rate_per_s);
                 let mut sorted = Annotated::new(Vec::new());
                 runs.into_iter().for_each(|run| sorted.push(run));
-                return Ok(vec![
-                    sorted.map(|runs| Self::Sweep(Sweep::new(runs).into())),
-                ]);
+                return Ok(vec![sorted.map(|runs| Self::Sweep(Sweep::new(runs).into()))]);
             }
             SCHEMA => {
                 let documents: Vec<Value> = fields(&schema, value["documents"].clone())?;
@@ -148,10 +143,7 @@ impl Document {
 }
 
 fn fields<T: DeserializeOwned>(schema: &str, value: Value) -> Result<T, ReadError> {
-    from_value(value).map_err(|error| ReadError::Field {
-        schema: schema.to_owned(),
-        error,
-    })
+    from_value(value).map_err(|error| ReadError::Field { schema: schema.to_owned(), error })
 }
 
 /// A run with its annotations. A run with one append in flight also has the latest floor measured
@@ -319,9 +311,7 @@ impl Findings {
                 Some(load) => load.runs.push(paired),
                 None => {
                     let load_name = paired.load_name();
-                    let same = loads
-                        .iter()
-                        .filter(|load| load.runs[0].load_name() == load_name);
+                    let same = loads.iter().filter(|load| load.runs[0].load_name() == load_name);
                     let name = match same.count() {
                         0 => load_name,
                         before => format!("{load_name} ({})", before + 1),
@@ -336,14 +326,10 @@ impl Findings {
 
     pub(crate) fn headlines(&self) -> Vec<Headline> {
         let loads = self.loads();
-        let of_loads = loads.iter().flat_map(|load| {
-            headlines_of(load)
-                .into_iter()
-                .chain(delivery_headline(load))
-        });
-        of_loads
-            .chain(self.sweeps().map(|(sweep, _)| headline_of(sweep)))
-            .collect()
+        let of_loads = loads
+            .iter()
+            .flat_map(|load| headlines_of(load).into_iter().chain(delivery_headline(load)));
+        of_loads.chain(self.sweeps().map(|(sweep, _)| headline_of(sweep))).collect()
     }
 }
 
@@ -381,10 +367,7 @@ fn headlines_of<'a>(load: &Load<'a>) -> Vec<Headline> {
             let ratios: Vec<f64> = load.runs.iter().filter_map(|run| ratio(*run)).collect();
             if let (2.., Some(spread)) = (ratios.len(), Spread::of(ratios.iter().copied())) {
                 let (min, max) = (spread.min, spread.max);
-                detail.push_str(&format!(
-                    "; {min:.2}x to {max:.2}x in {} pairs",
-                    ratios.len()
-                ));
+                detail.push_str(&format!("; {min:.2}x to {max:.2}x in {} pairs", ratios.len()));
             }
             headline(&format!(", {share}"), figure, detail)
         };
@@ -420,11 +403,7 @@ fn headline_of(sweep: &Sweep) -> Headline {
             None => "n/a".into(),
         },
         detail: match knee {
-            Some(run) => format!(
-                "p50 {}, p99 {}",
-                shown(run, Share::P50),
-                shown(run, Share::P99)
-            ),
+            Some(run) => format!("p50 {}, p99 {}", shown(run, Share::P50), shown(run, Share::P99)),
             None => "no run is valid".into(),
         },
         is_invalid: knee.is_none(),
@@ -439,13 +418,7 @@ fn shown(run: &Report, share: Share) -> String {
 impl fmt::Display for Findings {
     /// Prints the headlines, one per line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Headline {
-            what,
-            figure,
-            detail,
-            is_invalid,
-        } in self.headlines()
-        {
+        for Headline { what, figure, detail, is_invalid } in self.headlines() {
             let invalid = if is_invalid { "  INVALID" } else { "" };
             writeln!(f, "{what:<39} {figure:<18}  {detail}{invalid}")?;
         }
@@ -494,11 +467,7 @@ pub(crate) mod tests {
             run.causes.push((mode == OPEN).then_some(causes));
             findings.add_annotated(run);
         }
-        let at = |rate| Report {
-            rate_per_s: Some(rate),
-            acked_per_s: rate as f64,
-            ..run(OPEN)
-        };
+        let at = |rate| Report { rate_per_s: Some(rate), acked_per_s: rate as f64, ..run(OPEN) };
         let sweep = Sweep::new(vec![at(10_000), at(20_000)]);
         findings.add(Document::Sweep(Box::new(sweep)));
         let row = json!({
@@ -544,10 +513,7 @@ pub(crate) mod tests {
         assert_eq!(refused("[1]"), "the JSON document has no schema field");
         assert!(refused(r#"{"schema": "x/v1"}"#).starts_with("unsupported schema x/v1"));
         let error = refused(r#"{"schema": "ringwood.bench/v1"}"#);
-        assert!(
-            error.contains("ringwood.bench/v1: missing field"),
-            "{error}"
-        );
+        assert!(error.contains("ringwood.bench/v1: missing field"), "{error}");
     }
 
     #[test]

@@ -53,12 +53,7 @@ impl FloorOptions {
     /// Default options, which take about ten seconds and give enough samples for each part's p99.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self {
-            dir: dir.into(),
-            round_count: 11,
-            sample_count: 1_000,
-            spin: SpinMode::default(),
-        }
+        Self { dir: dir.into(), round_count: 11, sample_count: 1_000, spin: SpinMode::default() }
     }
 }
 
@@ -113,10 +108,8 @@ impl Part {
         assert!(!rounds.is_empty(), "no rounds were measured");
         let mut all = Latencies::default();
         rounds.iter().for_each(|round| all.add(round));
-        let mut medians: Vec<Nanos> = rounds
-            .iter()
-            .filter_map(|round| round.at(Share::P50))
-            .collect();
+        let mut medians: Vec<Nanos> =
+            rounds.iter().filter_map(|round| round.at(Share::P50)).collect();
         assert_eq!(medians.len(), rounds.len(), "a round has no samples");
         medians.sort_unstable();
         Self { medians, all }
@@ -138,21 +131,13 @@ pub fn measure(options: &FloorOptions) -> Result<Floor, FloorError> {
     }
     let [round_trip, one_writer, three_writers] = rounds.map(Part::of);
     let floor = Nanos(2 * round_trip.p50().0 + three_writers.p50().0);
-    Ok(Floor {
-        round_trip,
-        one_writer,
-        three_writers,
-        floor,
-        calibration,
-    })
+    Ok(Floor { round_trip, one_writer, three_writers, floor, calibration })
 }
 
 fn round_trips(options: &FloorOptions) -> Result<Latencies, FloorError> {
     let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let listener = Socket::listen(anywhere).map_err(io("listening on loopback"))?;
-    let address = listener
-        .local_address()
-        .map_err(io("listening on loopback"))?;
+    let address = listener.local_address().map_err(io("listening on loopback"))?;
     thread::scope(|scope| {
         let server = scope.spawn(|| echo(options, &listener));
         let client = ping(options, address);
@@ -287,11 +272,8 @@ mod tests {
 
     #[test]
     fn one_slow_round_does_not_change_the_median() {
-        let part = Part::of(vec![
-            spans(&[10, 11, 12]),
-            spans(&[900, 901, 902]),
-            spans(&[12, 13, 14]),
-        ]);
+        let part =
+            Part::of(vec![spans(&[10, 11, 12]), spans(&[900, 901, 902]), spans(&[12, 13, 14])]);
         assert_eq!(part.p50(), Nanos(13));
         assert_eq!((part.all.count(), part.p99()), (9, None));
     }
@@ -306,11 +288,7 @@ mod tests {
             return;
         };
         let parts = [&floor.round_trip, &floor.one_writer, &floor.three_writers];
-        assert!(
-            parts
-                .iter()
-                .all(|part| part.medians.len() == 3 && part.p50() > Nanos(0))
-        );
+        assert!(parts.iter().all(|part| part.medians.len() == 3 && part.p50() > Nanos(0)));
         assert_eq!((parts[0].all.count(), parts[1].all.count()), (60, 60));
         assert!(parts[2].all.count() >= 60 && parts[2].all.count() <= 180);
         let sum = 2 * floor.round_trip.p50().0 + floor.three_writers.p50().0;

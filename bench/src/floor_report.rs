@@ -203,10 +203,7 @@ pub(crate) mod tests {
             let fits = |line: &str| line.split_whitespace().collect::<Vec<_>>().ends_with(words);
             text.lines().any(fits)
         };
-        assert!(
-            has(&["writers", "255.0", "n/a", "254.0", "to", "257.0"]),
-            "{text}"
-        );
+        assert!(has(&["writers", "255.0", "n/a", "254.0", "to", "257.0"]), "{text}");
         assert!(has(&["write", "279.0", "n/a"]), "{text}");
         assert!(has(&["1", "write", "182.5", "n/a"]), "{text}");
     }

@@ -47,19 +47,17 @@ impl Meter {
     pub fn start(window: Window) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_stopped);
-        let thread = thread::Builder::new()
-            .name("hiccups".into())
-            .spawn(move || {
-                let mut samples = Samples::new(window);
-                let mut now = clock::now();
-                while now < window.until && !flag.load(Ordering::Relaxed) {
-                    thread::sleep(Duration::from_nanos(SLEEP.0));
-                    let due = now.after(SLEEP);
-                    now = clock::now();
-                    samples.on_wake(due, now);
-                }
-                samples.finish(now)
-            })?;
+        let thread = thread::Builder::new().name("hiccups".into()).spawn(move || {
+            let mut samples = Samples::new(window);
+            let mut now = clock::now();
+            while now < window.until && !flag.load(Ordering::Relaxed) {
+                thread::sleep(Duration::from_nanos(SLEEP.0));
+                let due = now.after(SLEEP);
+                now = clock::now();
+                samples.on_wake(due, now);
+            }
+            samples.finish(now)
+        })?;
         Ok(Self { is_stopped, thread })
     }
 
@@ -79,19 +77,12 @@ struct Samples {
 
 impl Samples {
     fn new(window: Window) -> Self {
-        Self {
-            window,
-            delays: Latencies::default(),
-            intervals: Intervals::new(window),
-        }
+        Self { window, delays: Latencies::default(), intervals: Intervals::new(window) }
     }
 
     /// Records a wake-up, and also those that a stall prevented, to avoid coordinated omission.
     fn on_wake(&mut self, due: Nanos, now: Nanos) {
-        for due in (due.0..=now.0.max(due.0))
-            .step_by(SLEEP.0 as usize)
-            .map(Nanos)
-        {
+        for due in (due.0..=now.0.max(due.0)).step_by(SLEEP.0 as usize).map(Nanos) {
             if self.window.measures(due) {
                 self.delays.record(now.since(due));
                 self.intervals.record(now, now.since(due));

@@ -49,9 +49,7 @@ impl Share {
     fn rank(self, count: u64) -> u64 {
         assert!(self.0 <= 100_000, "a share exceeds 100 %");
         let rank = (u128::from(count) * u128::from(self.0)).div_ceil(100_000);
-        u64::try_from(rank)
-            .expect("the rank is at most the count")
-            .max(1)
+        u64::try_from(rank).expect("the rank is at most the count").max(1)
     }
 }
 
@@ -64,9 +62,7 @@ pub struct Latencies {
 impl Default for Latencies {
     fn default() -> Self {
         let histogram = Histogram::new_with_bounds(1, SPAN_NS_MAX, DIGIT_COUNT);
-        Self {
-            histogram: histogram.expect("the bounds are valid"),
-        }
+        Self { histogram: histogram.expect("the bounds are valid") }
     }
 }
 
@@ -83,12 +79,9 @@ impl Latencies {
 
     /// The non-empty buckets as (value, count), in ascending order.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (Nanos, u64)> + '_ {
-        self.histogram.iter_recorded().map(|step| {
-            (
-                Nanos(step.value_iterated_to()),
-                step.count_since_last_iteration(),
-            )
-        })
+        self.histogram
+            .iter_recorded()
+            .map(|step| (Nanos(step.value_iterated_to()), step.count_since_last_iteration()))
     }
 
     pub(crate) fn histogram(&self) -> &Histogram<u64> {
@@ -97,18 +90,14 @@ impl Latencies {
 
     /// Adds all samples of `other`.
     pub fn add(&mut self, other: &Self) {
-        self.histogram
-            .add(&other.histogram)
-            .expect("all have the same bounds");
+        self.histogram.add(&other.histogram).expect("all have the same bounds");
     }
 
     /// Returns this histogram minus `part`, which must be a subset of its samples.
     #[must_use]
     pub fn without(&self, part: &Self) -> Self {
         let mut rest = self.clone();
-        rest.histogram
-            .subtract(&part.histogram)
-            .expect("`part` is a subset of the samples");
+        rest.histogram.subtract(&part.histogram).expect("`part` is a subset of the samples");
         rest
     }
 
@@ -151,8 +140,7 @@ impl Latencies {
     /// Like `at`, but `None` unless at least `BEYOND_COUNT_MIN` samples lie above the percentile.
     #[must_use]
     pub fn percentile(&self, share: Share) -> Option<Nanos> {
-        self.at(share)
-            .filter(|_| self.beyond(share) >= BEYOND_COUNT_MIN)
+        self.at(share).filter(|_| self.beyond(share) >= BEYOND_COUNT_MIN)
     }
 
     /// The points of a percentile plot, up to the highest percentile that has enough samples.
@@ -160,10 +148,7 @@ impl Latencies {
     pub fn distribution(&self) -> Vec<Quantile> {
         let point = |share| {
             let us = micros(self.percentile(share)?);
-            Some(Quantile {
-                percent: f64::from(share.0) / 1_000.0,
-                us,
-            })
+            Some(Quantile { percent: f64::from(share.0) / 1_000.0, us })
         };
         Share::curve().map_while(point).collect()
     }
@@ -240,17 +225,8 @@ impl Summary {
 
     /// One for each heading.
     pub(crate) fn figures(&self) -> [Figure; 6] {
-        let max = Figure {
-            us: (self.count > 0).then_some(self.max_us),
-            has_few_samples: false,
-        };
-        let shares = [
-            Share::P50,
-            Share::P90,
-            Share::P99,
-            Share::P999,
-            Share::P9999,
-        ];
+        let max = Figure { us: (self.count > 0).then_some(self.max_us), has_few_samples: false };
+        let shares = [Share::P50, Share::P90, Share::P99, Share::P999, Share::P9999];
         std::array::from_fn(|at| shares.get(at).map_or(max, |it| self.figure(*it)))
     }
 
@@ -308,12 +284,9 @@ mod tests {
 
     #[test]
     fn percentile_needs_100_samples_above_it() {
-        for (share, enough) in [
-            (Share::P50, 200),
-            (Share::P90, 1_000),
-            (Share::P99, 10_000),
-            (Share::P999, 100_000),
-        ] {
+        for (share, enough) in
+            [(Share::P50, 200), (Share::P90, 1_000), (Share::P99, 10_000), (Share::P999, 100_000)]
+        {
             assert!(up_to(enough).percentile(share).is_some(), "{share:?}");
             assert_eq!(up_to(enough).beyond(share), 100);
             let few = up_to(enough - 1);
@@ -353,11 +326,7 @@ mod tests {
         let points = up_to(10_000).distribution();
         let ends = [points[0].percent, points[points.len() - 1].percent];
         assert_eq!((points.len(), ends), (21, [0.0, 99.0]));
-        assert!(
-            points
-                .iter()
-                .any(|point| (point.percent, point.us) == (50.0, 5.003))
-        );
+        assert!(points.iter().any(|point| (point.percent, point.us) == (50.0, 5.003)));
         assert_eq!(up_to(2_000_000).distribution().len(), 41);
         assert_eq!(up_to(100).distribution(), []);
     }
@@ -365,10 +334,7 @@ mod tests {
     #[test]
     fn shares_display_as_percentile_names() {
         let shares = [Share::P50, Share::P999, Share::P9999];
-        assert_eq!(
-            shares.map(|share| share.to_string()),
-            ["p50", "p99.9", "p99.99"]
-        );
+        assert_eq!(shares.map(|share| share.to_string()), ["p50", "p99.9", "p99.99"]);
     }
 
     #[test]

@@ -168,9 +168,7 @@ impl<P: Future<Output = Outcome> + Unpin> InFlight<P> {
                 let (log, size) = (lane % self.log_count, oldest.offered.size);
                 self.tally.on_end(log, size, at, outcome);
                 if size >= STAMP_SIZE && matches!(outcome, Outcome::Committed { .. }) {
-                    self.ledgers
-                        .iter()
-                        .for_each(|it| it.on_acked(log, at.planned));
+                    self.ledgers.iter().for_each(|it| it.on_acked(log, at.planned));
                 }
                 queues.pop_front();
                 self.in_flight_count -= 1;

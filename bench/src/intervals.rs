@@ -113,11 +113,7 @@ impl Intervals {
 
     fn close(&mut self, span_ns: u64) {
         let open = std::mem::take(&mut self.open);
-        self.closed.push(Closed {
-            began: self.began,
-            span_ns,
-            counts: open.counts().collect(),
-        });
+        self.closed.push(Closed { began: self.began, span_ns, counts: open.counts().collect() });
         self.began = Nanos(self.began.0 + span_ns);
     }
 
@@ -137,11 +133,7 @@ impl Intervals {
             }
         };
         let is_complete = |interval: &&Closed| interval.span_ns == self.length_ns;
-        self.closed
-            .iter()
-            .filter(is_complete)
-            .map(summarise)
-            .collect()
+        self.closed.iter().filter(is_complete).map(summarise).collect()
     }
 
     /// Writes an HDR interval log (format 1.3, compressed V2 histograms). `started` is the
@@ -196,10 +188,8 @@ mod tests {
         let mut all = Latencies::default();
         // 1,000 samples in the first interval, none in the second, three in the third.
         for number in 0..1_000 {
-            let (ended, span) = (
-                Nanos(5 * SECOND + number * 999_999),
-                Nanos(100_000 + number * 77),
-            );
+            let (ended, span) =
+                (Nanos(5 * SECOND + number * 999_999), Nanos(100_000 + number * 77));
             intervals.record(ended, span);
             all.record(span);
         }
@@ -210,9 +200,7 @@ mod tests {
         intervals.finish(Nanos(8 * SECOND + 250_000_000));
         let mut text = Vec::new();
         let started = SystemTime::UNIX_EPOCH + Duration::from_secs(1_500_000_000);
-        intervals
-            .write(&mut text, started, "ringwood bench")
-            .unwrap();
+        intervals.write(&mut text, started, "ringwood bench").unwrap();
         let shown = String::from_utf8(text.clone()).unwrap();
         assert!(shown.starts_with("#ringwood bench\n"), "{shown}");
 
@@ -228,9 +216,8 @@ mod tests {
                         &base64::engine::general_purpose::STANDARD,
                         interval.encoded_histogram(),
                     );
-                    let part: Histogram<u64> = Deserializer::new()
-                        .deserialize(&mut &bytes.unwrap()[..])
-                        .unwrap();
+                    let part: Histogram<u64> =
+                        Deserializer::new().deserialize(&mut &bytes.unwrap()[..]).unwrap();
                     let (began, span) = (interval.start_timestamp(), interval.duration());
                     found.push((began.as_millis(), span.as_millis(), part.len()));
                     read.add(&part).unwrap();
@@ -239,12 +226,7 @@ mod tests {
         }
         assert_eq!(
             found,
-            [
-                (0, 1_000, 1_000),
-                (1_000, 1_000, 0),
-                (2_000, 1_000, 3),
-                (3_000, 250, 0)
-            ]
+            [(0, 1_000, 1_000), (1_000, 1_000, 0), (2_000, 1_000, 3), (3_000, 250, 0)]
         );
         assert_eq!(read.len(), all.count());
         let summaries = intervals.told();

@@ -27,12 +27,7 @@ pub struct Ledger {
 impl Ledger {
     pub(crate) fn new(follower_counts: Vec<u64>) -> Self {
         let slices = || (0..SLICE_COUNT).map(|_| AtomicU64::new(0)).collect();
-        Self {
-            follower_counts,
-            window: OnceLock::new(),
-            owed: slices(),
-            arrived: slices(),
-        }
+        Self { follower_counts, window: OnceLock::new(), owed: slices(), arrived: slices() }
     }
 
     /// From now on, the records that are scheduled in `window` count.
@@ -86,10 +81,7 @@ mod tests {
     #[test]
     fn a_record_of_the_window_is_owed_to_each_follower_of_its_log() {
         let ledger = Ledger::new(vec![2, 0]);
-        ledger.open(Window {
-            measured_from: Nanos(100),
-            until: Nanos(100 + 10 * SLICE_COUNT),
-        });
+        ledger.open(Window { measured_from: Nanos(100), until: Nanos(100 + 10 * SLICE_COUNT) });
         for (log, planned) in [(0, 99), (0, 105), (1, 115), (0, 125), (0, 41_059)] {
             ledger.on_acked(log, Nanos(planned));
         }

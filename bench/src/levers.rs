@@ -90,10 +90,7 @@ impl Side {
     pub fn mean([one, other]: [Self; 2]) -> Self {
         Self {
             acked_per_s: one.acked_per_s.midpoint(other.acked_per_s),
-            p50_us: one
-                .p50_us
-                .zip(other.p50_us)
-                .map(|(one, other)| one.midpoint(other)),
+            p50_us: one.p50_us.zip(other.p50_us).map(|(one, other)| one.midpoint(other)),
             cpu_us_per_append: one.cpu_us_per_append.midpoint(other.cpu_us_per_append),
         }
     }
@@ -138,11 +135,7 @@ impl LeverReport {
     /// Combines an optimisation's gains under all loads.
     #[must_use]
     pub fn new(lever: String, gains: Vec<Gain>) -> Self {
-        Self {
-            lever,
-            pays: gains.iter().any(|gain| gain.pays),
-            gains,
-        }
+        Self { lever, pays: gains.iter().any(|gain| gain.pays), gains }
     }
 }
 
@@ -187,11 +180,7 @@ impl fmt::Display for Levers {
                 writeln!(
                     f,
                     "{}",
-                    if number == 0 {
-                        format!("  {verdict}")
-                    } else {
-                        String::new()
-                    }
+                    if number == 0 { format!("  {verdict}") } else { String::new() }
                 )?;
             }
         }
@@ -216,11 +205,7 @@ mod tests {
     use crate::environment::tests::sample;
 
     fn side(acked_per_s: f64, p50_us: f64, cpu_us_per_append: f64) -> Side {
-        Side {
-            acked_per_s,
-            p50_us: Some(p50_us),
-            cpu_us_per_append,
-        }
+        Side { acked_per_s, p50_us: Some(p50_us), cpu_us_per_append }
     }
 
     fn rounds(without: Side) -> Vec<Round> {
@@ -266,23 +251,16 @@ mod tests {
     fn a_lever_has_a_line_for_each_load() {
         let mut without_p50 = rounds(side(500.0, 100.0, 10.0));
         without_p50[1].without.p50_us = None;
-        let gains = vec![
-            Gain::new(1, rounds(side(500.0, 100.0, 10.0))),
-            Gain::new(64, without_p50),
-        ];
+        let gains =
+            vec![Gain::new(1, rounds(side(500.0, 100.0, 10.0))), Gain::new(64, without_p50)];
         let lever = LeverReport::new("Spinning".into(), gains);
         let text =
             Levers::new("256 B".into(), vec![lever], "ringwood".into(), sample()).to_string();
-        let lines: Vec<Vec<&str>> = text
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
+        let lines: Vec<Vec<&str>> =
+            text.lines().map(|line| line.split_whitespace().collect()).collect();
         let even = ["1.00", "(1.00-1.00)"];
         let twice = ["2.00", "(2.00-2.00)"];
-        assert_eq!(
-            lines[2],
-            [&["Spinning", "1"], &twice[..], &even, &even, &["helps"]].concat()
-        );
+        assert_eq!(lines[2], [&["Spinning", "1"], &twice[..], &even, &even, &["helps"]].concat());
         assert_eq!(lines[3], [&["64"], &twice[..], &["n/a"], &even].concat());
     }
 }

@@ -6,14 +6,7 @@ use crate::report::Report;
 pub(crate) type Run = Annotated<Report>;
 
 /// Flags that change the load, and that a report has only in its command.
-const FLAGS: [&str; 6] = [
-    "--batch-size",
-    "--spin",
-    "--fence",
-    "--sasl",
-    "--tls-ca",
-    "--tls-cert",
-];
+const FLAGS: [&str; 6] = ["--batch-size", "--spin", "--fence", "--sasl", "--tls-ca", "--tls-cert"];
 
 /// The runs of one load; at least one.
 pub(crate) struct Load<'a> {
@@ -29,10 +22,7 @@ impl<'a> Load<'a> {
             let name = name(run);
             match loads.iter_mut().find(|it| it.name == name) {
                 Some(load) => load.runs.push(run),
-                None => loads.push(Self {
-                    name,
-                    runs: vec![run],
-                }),
+                None => loads.push(Self { name, runs: vec![run] }),
             }
         }
         loads
@@ -56,22 +46,12 @@ impl<'a> Load<'a> {
 }
 
 fn name(run: &Run) -> String {
-    let Report {
-        payload,
-        producers,
-        durability,
-        logs,
-        ..
-    } = &run.document;
+    let Report { payload, producers, durability, logs, .. } = &run.document;
     let (pace, logs) = (run.document.load_name(), logs.len());
     let all = format!("{pace}: {payload}, producers: {producers}, logs: {logs}, {durability}");
     let readers = readers(run).map(|it| format!(", readers: {it}"));
     let subscribers = (run.delivery.iter()).map(|it| format!(", subscribers: {}", it.subscribers));
-    [all]
-        .into_iter()
-        .chain(readers)
-        .chain(subscribers)
-        .collect()
+    [all].into_iter().chain(readers).chain(subscribers).collect()
 }
 
 fn readers(run: &Run) -> Option<String> {
@@ -88,19 +68,13 @@ fn settings(run: &Run) -> Vec<(&'static str, String)> {
         ("logs", report.logs.len().to_string()),
         ("durability", report.durability.clone()),
         ("readers", readers(run).unwrap_or("0".into())),
-        (
-            "subscribers",
-            subscribers.map_or(0, |it| it.subscribers).to_string(),
-        ),
+        ("subscribers", subscribers.map_or(0, |it| it.subscribers).to_string()),
         ("duration", format!("{} s", report.duration_s)),
         ("warm-up", format!("{} s", report.warmup_s)),
         ("seed", report.seed.to_string()),
     ];
     let flags = FLAGS.map(|flag| {
-        let mut words = report
-            .command
-            .split([' ', '='])
-            .skip_while(|it| *it != flag);
+        let mut words = report.command.split([' ', '=']).skip_while(|it| *it != flag);
         (flag, words.nth(1).unwrap_or("not given").to_owned())
     });
     fields.into_iter().chain(flags).collect()

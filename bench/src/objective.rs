@@ -60,16 +60,14 @@ impl Objective {
         let (name, limit_us) = (self.share, micros(self.limit));
         match run.response.at(self.share) {
             Some(measured_us) if measured_us <= limit_us => None,
-            Some(measured_us) if run.is_within_but_for_slip(name, limit_us) => Some(format!(
-                "{LATE}, which took {name} to {measured_us} us, above {limit_us} us"
-            )),
+            Some(measured_us) if run.is_within_but_for_slip(name, limit_us) => {
+                Some(format!("{LATE}, which took {name} to {measured_us} us, above {limit_us} us"))
+            }
             Some(measured_us) => Some(
                 invalid
                     .unwrap_or_else(|| format!("{name} {measured_us} us is above {limit_us} us")),
             ),
-            None => Some(format!(
-                "{name} has fewer than {BEYOND_COUNT_MIN} samples above it"
-            )),
+            None => Some(format!("{name} has fewer than {BEYOND_COUNT_MIN} samples above it")),
         }
     }
 
@@ -114,12 +112,7 @@ impl Search {
     #[must_use]
     pub fn new(start: u64, lowest: u64) -> Self {
         assert!((1..=RATE_MAX).contains(&start), "the rate is out of range");
-        Self {
-            start,
-            lowest: lowest.clamp(1, start),
-            held: None,
-            failed: None,
-        }
+        Self { start, lowest: lowest.clamp(1, start), held: None, failed: None }
     }
 
     /// The rate to try; `None` when the search is over.
@@ -143,11 +136,7 @@ impl Search {
 
     /// Records whether the rate from `next` met the objective.
     pub fn learn(&mut self, rate_per_s: u64, holds: bool) {
-        assert_eq!(
-            self.next(),
-            Some(rate_per_s),
-            "not the rate that `next` returned"
-        );
+        assert_eq!(self.next(), Some(rate_per_s), "not the rate that `next` returned");
         match holds {
             true => self.held = Some(rate_per_s),
             false => self.failed = Some(rate_per_s),
@@ -221,11 +210,7 @@ impl fmt::Display for ObjectiveReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, limit_us) = (&self.percentile, self.limit_us);
         if let Some(first) = self.runs.first() {
-            writeln!(
-                f,
-                "highest rate with {name} at most {limit_us} us: {}",
-                first.conditions()
-            )?;
+            writeln!(f, "highest rate with {name} at most {limit_us} us: {}", first.conditions())?;
         }
         writeln!(f, "{}", RunLine::head("rate/s"))?;
         for (run, missed_by) in self.runs.iter().zip(&self.missed_by) {
@@ -238,9 +223,7 @@ impl fmt::Display for ObjectiveReport {
             writeln!(f, "{line}")?;
         }
         writeln!(f, "{}", self.verdict())?;
-        self.runs
-            .first()
-            .map_or(Ok(()), |first| first.write_environment(f))
+        self.runs.first().map_or(Ok(()), |first| first.write_environment(f))
     }
 }
 
@@ -265,10 +248,7 @@ mod tests {
     fn search_doubles_and_then_bisects() {
         assert_eq!(
             searched(1_000, 5_000),
-            (
-                Some(4_966),
-                vec![1_000, 2_000, 4_000, 8_000, 5_656, 4_756, 5_186, 4_966]
-            )
+            (Some(4_966), vec![1_000, 2_000, 4_000, 8_000, 5_656, 4_756, 5_186, 4_966])
         );
     }
 
@@ -282,11 +262,7 @@ mod tests {
                     held <= capacity && held * 11 / 10 + 1 >= capacity,
                     "{start} {capacity} {held}"
                 );
-                assert!(
-                    tried.len() <= 40,
-                    "{start} {capacity}: {} runs",
-                    tried.len()
-                );
+                assert!(tried.len() <= 40, "{start} {capacity}: {} runs", tried.len());
             }
             assert_eq!(searched(start, 0).0, None);
         }
@@ -303,30 +279,18 @@ mod tests {
         assert_eq!(Search::new(5, 300).next(), Some(5));
     }
 
-    const P99: Objective = Objective {
-        share: Share::P99,
-        limit: Nanos(1_000_000),
-    };
+    const P99: Objective = Objective { share: Share::P99, limit: Nanos(1_000_000) };
 
     #[test]
     fn objective_needs_a_valid_run_with_enough_samples() {
         // p99 is 500.223 us of 10,000 samples.
         assert_eq!(P99.missed_by(&report(OPEN, &measured(0))), None);
-        let strict = Objective {
-            limit: Nanos(500_000),
-            ..P99
-        };
+        let strict = Objective { limit: Nanos(500_000), ..P99 };
         let missed = strict.missed_by(&report(OPEN, &measured(0)));
         assert_eq!(missed.as_deref(), Some("p99 500.223 us is above 500 us"));
-        let rare = Objective {
-            share: Share::P999,
-            ..P99
-        };
+        let rare = Objective { share: Share::P999, ..P99 };
         let missed = rare.missed_by(&report(OPEN, &measured(0)));
-        assert_eq!(
-            missed.as_deref(),
-            Some("p99.9 has fewer than 100 samples above it")
-        );
+        assert_eq!(missed.as_deref(), Some("p99.9 has fewer than 100 samples above it"));
         let late = P99.missed_by(&report(OPEN, &measured(10))).unwrap();
         assert!(late.starts_with("invalid: 99.0"), "{late}");
     }
@@ -335,13 +299,9 @@ mod tests {
     fn subscribers_must_get_every_record_within_the_objective() {
         assert_eq!(P99.missed_by_annotated(&subscribed(0, 0)), None);
         let lost = "fails: invalid: 1 of 20000 acknowledged records never reached the subscribers";
-        for (run, why) in [
-            (subscribed(2, 0), "fails: delivery p99 2000"),
-            (subscribed(0, 1), lost),
-        ] {
-            let text = P99
-                .report(Search::new(1, 1), run.map(|it| vec![it]))
-                .to_string();
+        for (run, why) in [(subscribed(2, 0), "fails: delivery p99 2000"), (subscribed(0, 1), lost)]
+        {
+            let text = P99.report(Search::new(1, 1), run.map(|it| vec![it])).to_string();
             assert!(text.contains(why), "{text}");
         }
     }
@@ -351,30 +311,21 @@ mod tests {
         let late = report(OPEN, &delayed(|_| (400_000, 0)));
         // The response time includes the generator's delay, so a pass is still valid.
         assert_eq!(P99.missed_by(&late), None);
-        let strict = Objective {
-            limit: Nanos(600_000),
-            ..P99
-        };
+        let strict = Objective { limit: Nanos(600_000), ..P99 };
         let missed = strict.missed_by(&late).unwrap();
         assert!(missed.contains("the load generator was late"), "{missed}");
         let mut search = Search::new(5_000, 1);
         search.learn(5_000, true);
         search.learn(10_000, false);
         let text = ObjectiveReport::new(strict, search, vec![late]).to_string();
-        assert!(
-            text.contains("met up to 5000/s; inconclusive at 10000/s"),
-            "{text}"
-        );
+        assert!(text.contains("met up to 5000/s; inconclusive at 10000/s"), "{text}");
     }
 
     #[test]
     fn a_step_lasts_as_long_as_its_percentile_needs() {
         assert_eq!(P99.duration_min(1_000), Duration::from_secs(11));
         assert_eq!(P99.rate_min(Duration::from_secs(11)), 1_000);
-        let rare = Objective {
-            share: Share::P9999,
-            ..P99
-        };
+        let rare = Objective { share: Share::P9999, ..P99 };
         assert_eq!(rare.duration_min(100_000), Duration::from_secs(11));
     }
 
@@ -389,13 +340,7 @@ mod tests {
         let runs = vec![report(OPEN, &measured(0)), slow];
         let text = ObjectiveReport::new(P99, search, runs).to_string();
         assert!(text.contains("  holds\n20000 "), "{text}");
-        assert!(
-            text.contains("fails: p99 4000 us is above 1000 us"),
-            "{text}"
-        );
-        assert!(
-            text.contains("met up to 10000/s; missed at 20000/s"),
-            "{text}"
-        );
+        assert!(text.contains("fails: p99 4000 us is above 1000 us"), "{text}");
+        assert!(text.contains("met up to 10000/s; missed at 20000/s"), "{text}");
     }
 }

@@ -124,9 +124,7 @@ impl Kind {
                 let deviation = (high - low) / (2.0 * DEVIATION_COUNT);
                 loop {
                     let normal: f64 = StandardNormal.sample(rng);
-                    let size = (f64::midpoint(low, high) + normal * deviation)
-                        .exp()
-                        .round();
+                    let size = (f64::midpoint(low, high) + normal * deviation).exp().round();
                     if (*min as f64..=*max as f64).contains(&size) {
                         break size as usize;
                     }
@@ -155,15 +153,11 @@ fn below(rng: &mut ChaCha8Rng, bound: u64) -> u64 {
 }
 
 fn bounded(size: usize) -> Result<usize, PayloadError> {
-    (size <= RECORD_SIZE_MAX)
-        .then_some(size)
-        .ok_or(PayloadError::Large)
+    (size <= RECORD_SIZE_MAX).then_some(size).ok_or(PayloadError::Large)
 }
 
 fn ordered(min: usize, max: usize) -> Result<(usize, usize), PayloadError> {
-    (min <= max)
-        .then_some((min, max))
-        .ok_or(PayloadError::Descending)
+    (min <= max).then_some((min, max)).ok_or(PayloadError::Descending)
 }
 
 impl fmt::Display for Payload {
@@ -173,9 +167,7 @@ impl fmt::Display for Payload {
             Kind::Uniform { min, max } => write!(f, "{min} to {max} B (uniform)"),
             Kind::LogNormal { min, max } => write!(f, "{min} to {max} B (log-normal)"),
             Kind::Choices(choices) => {
-                let words = choices
-                    .iter()
-                    .map(|c| format!("{} B x {}", c.size, c.weight));
+                let words = choices.iter().map(|c| format!("{} B x {}", c.size, c.weight));
                 write!(f, "{}", words.collect::<Vec<_>>().join(", "))
             }
         }
@@ -209,10 +201,7 @@ mod tests {
         assert!(median.abs_diff(510) <= 10, "{median}");
         // The geometric mean of 64 and 4096 is 512.
         let (min, median, max) = drawn(Payload::log_normal(64, 4_096));
-        assert!(
-            min >= 64 && max <= 4_096 && min < 80 && max > 3_300,
-            "{min} {max}"
-        );
+        assert!(min >= 64 && max <= 4_096 && min < 80 && max > 3_300, "{min} {max}");
         assert!(median.abs_diff(512) <= 10, "{median}");
         assert_eq!(drawn(Payload::log_normal(9, 9)), (9, 9, 9));
         assert_eq!(drawn(Payload::uniform(0, 0)), (0, 0, 0));
@@ -231,21 +220,12 @@ mod tests {
     #[test]
     fn invalid_distributions_are_refused() {
         let choice = |size, weight| Choice { size, weight };
-        assert_eq!(
-            Payload::fixed(RECORD_SIZE_MAX + 1),
-            Err(PayloadError::Large)
-        );
+        assert_eq!(Payload::fixed(RECORD_SIZE_MAX + 1), Err(PayloadError::Large));
         assert_eq!(Payload::uniform(2, 1), Err(PayloadError::Descending));
         assert_eq!(Payload::log_normal(0, 1), Err(PayloadError::Nothing));
         assert_eq!(Payload::choices(vec![]), Err(PayloadError::Choices));
-        assert_eq!(
-            Payload::choices(vec![choice(1, 0)]),
-            Err(PayloadError::Choices)
-        );
-        assert_eq!(
-            Payload::choices(vec![choice(1, 1); 65]),
-            Err(PayloadError::Choices)
-        );
+        assert_eq!(Payload::choices(vec![choice(1, 0)]), Err(PayloadError::Choices));
+        assert_eq!(Payload::choices(vec![choice(1, 1); 65]), Err(PayloadError::Choices));
         let large = vec![choice(RECORD_SIZE_MAX + 1, 1)];
         assert_eq!(Payload::choices(large), Err(PayloadError::Large));
     }

@@ -194,14 +194,7 @@ impl Readers {
         });
         let thread = thread.map_err(StartError::Thread)?;
         let opened = is_open.await.expect("the reader thread does not panic");
-        opened
-            .map(|()| Self {
-                window,
-                until,
-                ledger,
-                thread,
-            })
-            .map_err(StartError::Open)
+        opened.map(|()| Self { window, until, ledger, thread }).map_err(StartError::Open)
     }
 
     /// Sets the measurement window, which should be that of the append load.
@@ -209,9 +202,7 @@ impl Readers {
     /// # Panics
     /// If called twice.
     pub fn count_in(&self, window: Window) {
-        self.window
-            .set(window)
-            .expect("the window is set only once");
+        self.window.set(window).expect("the window is set only once");
     }
 
     /// Stops the readers and returns their totals.
@@ -269,11 +260,7 @@ impl Source {
         let on_error = |error: &dyn fmt::Display| count.borrow_mut().on_error(error);
         match self {
             Self::Native(client, log, next) => {
-                *next = client
-                    .end_offset(log)
-                    .await
-                    .map_err(|it| on_error(&it))
-                    .ok();
+                *next = client.end_offset(log).await.map_err(|it| on_error(&it)).ok();
             }
             Self::Kafka(reader) => reader.seek().await.unwrap_or_else(|it| on_error(&it)),
         }
@@ -390,11 +377,7 @@ impl Counters {
     fn add(&mut self, count: u64, size: u64, stamps: impl IntoIterator<Item = Nanos>) {
         let (now, received) = (clock::now(), &mut self.received);
         for planned in stamps {
-            if self
-                .ledger
-                .as_ref()
-                .is_some_and(|it| it.on_arrived(planned))
-            {
+            if self.ledger.as_ref().is_some_and(|it| it.on_arrived(planned)) {
                 received.latencies.record(now.since(planned));
             }
         }
@@ -443,18 +426,10 @@ mod tests {
         let readers = Group::Readers(4, ReadFrom::End);
         for (group, owed_count) in [(readers, 1), (Group::Subscribers(4), 4)] {
             let ledger = group.ledger(3).unwrap();
-            ledger.open(Window::new(
-                Nanos(0),
-                Duration::ZERO,
-                Duration::from_secs(1),
-            ));
+            ledger.open(Window::new(Nanos(0), Duration::ZERO, Duration::from_secs(1)));
             ledger.on_acked(1, Nanos::from_millis(500));
             let (ledger, now) = (Some(ledger), Nanos::from_millis(3_000));
-            let all = Counters {
-                ledger,
-                ..Counters::default()
-            }
-            .totals(ReadFrom::End, now);
+            let all = Counters { ledger, ..Counters::default() }.totals(ReadFrom::End, now);
             assert_eq!([all.missing_count, all.latencies.count()], [owed_count; 2]);
             assert_eq!(all.latencies.at(Share::P50).unwrap().0 / 10_000_000, 250);
         }

@@ -284,16 +284,11 @@ mod tests {
         let delay = Duration::from_millis(20);
         let (nodes, relays) = three_nodes(2 * delay);
         let [mut near, mut far] = connect(&nodes, &relays, 0, 1);
-        let sent: Vec<u8> = (0..1_000_000_u32)
-            .map(|number| (number % 251) as u8)
-            .collect();
+        let sent: Vec<u8> = (0..1_000_000_u32).map(|number| (number % 251) as u8).collect();
         let started = Instant::now();
         let (mut sender, expected) = (near.try_clone().unwrap(), sent.clone());
         let sending = thread::spawn(move || sender.write_all(&sent).unwrap());
-        assert!(
-            receive(&mut far, expected.len()) == expected,
-            "the received data differs"
-        );
+        assert!(receive(&mut far, expected.len()) == expected, "the received data differs");
         assert!(started.elapsed() >= delay);
         sending.join().unwrap();
 
@@ -343,10 +338,7 @@ mod tests {
         assert_eq!(near.read(&mut [0]).unwrap(), 0);
         let started = Instant::now();
         while TcpStream::connect(relays.address(0, 2)).is_ok() {
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "the relay still accepts connections"
-            );
+            assert!(started.elapsed() < TIMEOUT, "the relay still accepts connections");
         }
         nodes.push(TcpListener::bind(address).unwrap());
         connect(&nodes, &relays, 0, 2);

@@ -147,17 +147,9 @@ mod tests {
         let text = repeats.to_string();
         let words = |name: &str| {
             let line = text.lines().find(|line| line.starts_with(name));
-            line.map(|line| {
-                line.split_whitespace()
-                    .take(5)
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            })
+            line.map(|line| line.split_whitespace().take(5).collect::<Vec<_>>().join(" "))
         };
-        assert_eq!(
-            words("median").as_deref(),
-            Some("median 10000.0 500.2 500.2 ~500.2")
-        );
+        assert_eq!(words("median").as_deref(), Some("median 10000.0 500.2 500.2 ~500.2"));
         assert!(text.contains("INVALID: of 3 runs: 2"), "{text}");
     }
 }

@@ -169,18 +169,13 @@ impl Report {
         let at = |share| response.at(share).map(micros);
         let acked_per_s = tenth(acked_per_s(plan.mode, measured));
         let (mode, rate_per_s, arrivals, concurrency) = match plan.mode {
-            Mode::Open {
-                rate_per_s,
-                arrivals,
-            } => ("open", Some(rate_per_s), Some(arrivals.to_string()), None),
-            Mode::Closed {
-                concurrency,
-                burst_size: 1,
-            } => ("closed", None, None, Some(concurrency)),
-            Mode::Closed {
-                concurrency,
-                burst_size: size,
-            } => {
+            Mode::Open { rate_per_s, arrivals } => {
+                ("open", Some(rate_per_s), Some(arrivals.to_string()), None)
+            }
+            Mode::Closed { concurrency, burst_size: 1 } => {
+                ("closed", None, None, Some(concurrency))
+            }
+            Mode::Closed { concurrency, burst_size: size } => {
                 let bursts = Arrivals::Bursts { size: size as u64 };
                 ("closed", None, Some(bursts.to_string()), Some(concurrency))
             }
@@ -194,9 +189,7 @@ impl Report {
             ("p99_us", Share::P99),
             ("p999_us", Share::P999),
         ];
-        let few = shares
-            .iter()
-            .filter(|(_, share)| response.percentile(*share).is_none());
+        let few = shares.iter().filter(|(_, share)| response.percentile(*share).is_none());
         let unknown = [("unknown", tally.unknown_count)];
         let errors_by = tally.not_committed.clone().into_iter().chain(unknown);
         let mut report = Self {
@@ -229,9 +222,7 @@ impl Report {
             slip_p99_us: tally.slip.at(Share::P99).map(micros),
             few_samples: few.map(|(name, _)| (*name).into()).collect(),
             errors: tally.error_count(),
-            errors_by: errors_by
-                .map(|(name, count)| (name.into(), count))
-                .collect(),
+            errors_by: errors_by.map(|(name, count)| (name.into(), count)).collect(),
             leader_changes: tally.leader_change_count,
             longest_gap_ms: micros(tally.longest_gap.span) / 1_000.0,
             longest_gap_at_s: micros(tally.longest_gap.began_after) / 1e6,
@@ -294,12 +285,7 @@ impl Report {
         for (name, a, b, factor_max) in [
             ("p50 us", first.p50_us, second.p50_us, HALVES_P50_FACTOR_MAX),
             ("p99 us", first.p99_us, second.p99_us, HALVES_P99_FACTOR_MAX),
-            (
-                "appends",
-                acked(first),
-                acked(second),
-                HALVES_ACKED_FACTOR_MAX,
-            ),
+            ("appends", acked(first), acked(second), HALVES_ACKED_FACTOR_MAX),
         ] {
             if let (true, Some(a), Some(b)) = (differs(a, b, factor_max), a, b) {
                 self.cautions.push(format!(
@@ -314,11 +300,7 @@ impl Report {
         if self.acked == 0 {
             return Some("no append was acknowledged".into());
         }
-        let causes = [
-            self.missed_rate(),
-            self.late_generator(),
-            self.busy_generator(),
-        ];
+        let causes = [self.missed_rate(), self.late_generator(), self.busy_generator()];
         let causes: Vec<String> = causes.into_iter().flatten().collect();
         (!causes.is_empty()).then(|| causes.join("; "))
     }
@@ -389,10 +371,7 @@ impl Report {
     /// Adds the totals of concurrent readers.
     #[must_use]
     pub fn with_readers(self, readers: Reading) -> Self {
-        Self {
-            readers: Some(readers),
-            ..self
-        }
+        Self { readers: Some(readers), ..self }
     }
 }
 
@@ -497,11 +476,8 @@ pub(crate) mod tests {
                 sent: Nanos(planned.0 + slip),
                 ended: Nanos(planned.0 + slip + 500_000 + late),
             };
-            let outcome = Outcome::Committed {
-                offset: number,
-                term: 1,
-                durability: Durability::Quorum,
-            };
+            let outcome =
+                Outcome::Committed { offset: number, term: 1, durability: Durability::Quorum };
             tally.on_sent(at.planned, at.sent.since(at.planned));
             tally.on_end(0, 256, at, outcome);
         }
@@ -523,19 +499,12 @@ pub(crate) mod tests {
         Report::new(&plan(mode), &["log-0".into()], measured, command, sample())
     }
 
-    pub(crate) const OPEN: Mode = Mode::Open {
-        rate_per_s: 10_000,
-        arrivals: Arrivals::Even,
-    };
+    pub(crate) const OPEN: Mode = Mode::Open { rate_per_s: 10_000, arrivals: Arrivals::Even };
 
     #[test]
     fn json_matches_the_golden_file() {
         let mut measured = measured(0);
-        let at = Instants {
-            planned: Nanos(7),
-            sent: Nanos(8),
-            ended: Nanos(9),
-        };
+        let at = Instants { planned: Nanos(7), sent: Nanos(8), ended: Nanos(9) };
         let overloaded = Outcome::NotCommitted(NotCommittedReason::Overloaded);
         measured.tally.on_end(0, 256, at, overloaded);
         let report = report(OPEN, &measured);
@@ -580,14 +549,8 @@ pub(crate) mod tests {
         none.tally.on_given_up(Nanos(0));
         for mode in [OPEN, Mode::closed(1)] {
             let report = report(mode, &none);
-            assert_eq!(
-                report.invalid.as_deref(),
-                Some("no append was acknowledged")
-            );
-            assert_eq!(
-                (report.p50_us, report.max_us, report.errors),
-                (None, None, 1)
-            );
+            assert_eq!(report.invalid.as_deref(), Some("no append was acknowledged"));
+            assert_eq!((report.p50_us, report.max_us, report.errors), (None, None, 1));
             assert!(report.to_string().contains("INVALID"));
         }
     }
@@ -600,17 +563,11 @@ pub(crate) mod tests {
         };
         let mut run = measured(0);
         assert_eq!(report(OPEN, &run).cautions, [""; 0]);
-        let stolen = Measured {
-            stolen_share: 0.25,
-            ..measured(0)
-        };
+        let stolen = Measured { stolen_share: 0.25, ..measured(0) };
         assert_shows(&report(OPEN, &stolen), "the hypervisor stole 25 % of");
         assert_shows(&report(Mode::closed(7), &run), "closed loop, 7 in flight:");
         assert_shows(&report(Mode::closed(7), &run), "caution: closed loop");
-        let bursts = Mode::Closed {
-            concurrency: 6,
-            burst_size: 3,
-        };
+        let bursts = Mode::Closed { concurrency: 6, burst_size: 3 };
         assert_shows(&report(bursts, &run), "6 in flight, bursts of 3:");
         // The halves differ in latency and in count, so there is no steady state.
         run.tally.first_half = Latencies::default();
@@ -635,10 +592,7 @@ pub(crate) mod tests {
         assert_eq!(causes(&busy), "", "spinning does not count as busy");
         busy.cpu = Duration::from_millis(2_790);
         assert!(causes(&busy).contains("busy 91 % of the time, more than 90 %"));
-        let both = Measured {
-            tally: late.tally,
-            ..busy
-        };
+        let both = Measured { tally: late.tally, ..busy };
         assert_eq!(causes(&both).matches("; ").count(), 1);
     }
 }

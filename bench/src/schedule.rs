@@ -85,18 +85,11 @@ impl Schedule {
                 assert!(size <= BURST_SIZE_MAX, "the burst size exceeds the limit");
                 Pattern::Paced { burst_size: size }
             }
-            Arrivals::Poisson { seed } => Pattern::Poisson {
-                rng: Box::new(ChaCha8Rng::seed_from_u64(seed)),
-                after_ns: 0.0,
-            },
+            Arrivals::Poisson { seed } => {
+                Pattern::Poisson { rng: Box::new(ChaCha8Rng::seed_from_u64(seed)), after_ns: 0.0 }
+            }
         };
-        let mut schedule = Self {
-            start,
-            rate_per_s,
-            number: 0,
-            planned: start,
-            pattern,
-        };
+        let mut schedule = Self { start, rate_per_s, number: 0, planned: start, pattern };
         schedule.plan();
         schedule
     }
@@ -121,11 +114,9 @@ impl Schedule {
 
     fn plan(&mut self) {
         self.planned = match &mut self.pattern {
-            Pattern::Paced { burst_size } => paced(
-                self.start,
-                self.rate_per_s,
-                self.number - self.number % *burst_size,
-            ),
+            Pattern::Paced { burst_size } => {
+                paced(self.start, self.rate_per_s, self.number - self.number % *burst_size)
+            }
             Pattern::Poisson { rng, after_ns } => {
                 let gap: f64 = Exp1.sample(rng);
                 *after_ns += gap * 1e9 / self.rate_per_s as f64;
@@ -190,10 +181,7 @@ impl Window {
     pub fn new(start: Nanos, warmup: Duration, duration: Duration) -> Self {
         assert!(!duration.is_zero(), "the duration must be positive");
         let measured_from = after(start, warmup);
-        Self {
-            measured_from,
-            until: after(measured_from, duration),
-        }
+        Self { measured_from, until: after(measured_from, duration) }
     }
 
     /// Whether `planned` lies within the window.
@@ -258,10 +246,7 @@ mod tests {
     #[test]
     fn poisson_arrivals_are_determined_by_the_seed() {
         let poisson = |seed| instants(1_000, Arrivals::Poisson { seed }, 5_000_000);
-        assert_eq!(
-            poisson(7),
-            [158_320, 632_676, 2_781_345, 3_187_667, 4_132_912]
-        );
+        assert_eq!(poisson(7), [158_320, 632_676, 2_781_345, 3_187_667, 4_132_912]);
         assert_ne!(poisson(7), poisson(8));
     }
 
@@ -288,16 +273,9 @@ mod tests {
             Arrivals::Bursts { size: 7 },
             Arrivals::Bursts { size: 5_000 },
         ];
-        for (arrivals, rate) in patterns
-            .iter()
-            .flat_map(|a| [(a, 1), (a, 777), (a, 99_991)])
-        {
-            for (warmup, span) in [
-                (0, 1),
-                (0, 1_000_000),
-                (333_333, 7_654_321),
-                (13, 999_999_999),
-            ] {
+        for (arrivals, rate) in patterns.iter().flat_map(|a| [(a, 1), (a, 777), (a, 99_991)]) {
+            for (warmup, span) in [(0, 1), (0, 1_000_000), (333_333, 7_654_321), (13, 999_999_999)]
+            {
                 let window = Window::new(
                     Nanos(1_000),
                     Duration::from_nanos(warmup),
@@ -313,10 +291,7 @@ mod tests {
                         one_by_one.advance();
                     }
                     let rest = schedule.rest_count(window);
-                    assert_eq!(
-                        rest, slow_count,
-                        "{arrivals} {rate}/s {warmup} {span} {skipped}"
-                    );
+                    assert_eq!(rest, slow_count, "{arrivals} {rate}/s {warmup} {span} {skipped}");
                 }
             }
         }
@@ -333,11 +308,7 @@ mod tests {
 
     #[test]
     fn window_excludes_warm_up_and_its_end() {
-        let window = Window::new(
-            Nanos(100),
-            Duration::from_nanos(50),
-            Duration::from_nanos(10),
-        );
+        let window = Window::new(Nanos(100), Duration::from_nanos(50), Duration::from_nanos(10));
         let counted: Vec<u64> = (0..300).filter(|at| window.measures(Nanos(*at))).collect();
         assert_eq!(counted, (150..160).collect::<Vec<_>>());
         assert_eq!(window.duration(), Duration::from_nanos(10));

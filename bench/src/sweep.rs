@@ -113,10 +113,7 @@ impl Sweep {
     #[must_use]
     pub fn new(runs: Vec<Report>) -> Self {
         let power: Vec<Option<f64>> = runs.iter().map(power_of).collect();
-        let valid_runs = power
-            .iter()
-            .enumerate()
-            .filter_map(|(at, power)| Some((at, (*power)?)));
+        let valid_runs = power.iter().enumerate().filter_map(|(at, power)| Some((at, (*power)?)));
         // On a tie, prefer the lower rate.
         let knee = valid_runs.fold(None, |best: Option<(usize, f64)>, (at, power)| match best {
             Some((_, most)) if most >= power => best,
@@ -169,9 +166,7 @@ impl fmt::Display for Sweep {
             writeln!(f, "{line}")?;
         }
         writeln!(f, "knee: {}", self.knee())?;
-        self.runs
-            .first()
-            .map_or(Ok(()), |first| first.write_environment(f))
+        self.runs.first().map_or(Ok(()), |first| first.write_environment(f))
     }
 }
 
@@ -191,18 +186,12 @@ mod tests {
         assert_eq!(rates(10, 30, Rung::Plus(10)), Ok(vec![10, 20, 30]));
         assert_eq!(rates(5, 5, Rung::Times(2_000)), Ok(vec![5]));
         assert_eq!(rates(0, 5, Rung::Plus(1)), Err(LadderError::Rate));
-        assert_eq!(
-            rates(1, RATE_MAX + 1, Rung::Plus(1)),
-            Err(LadderError::Rate)
-        );
+        assert_eq!(rates(1, RATE_MAX + 1, Rung::Plus(1)), Err(LadderError::Rate));
         assert_eq!(rates(6, 5, Rung::Plus(1)), Err(LadderError::Descending));
         assert_eq!(rates(1, 5, Rung::Times(1_000)), Err(LadderError::Flat));
         assert_eq!(rates(1, 5, Rung::Plus(0)), Err(LadderError::Flat));
         assert_eq!(rates(1, 201, Rung::Plus(1)), Err(LadderError::Long));
-        assert_eq!(
-            rates(1, 200, Rung::Plus(1)).map(|rates| rates.len()),
-            Ok(200)
-        );
+        assert_eq!(rates(1, 200, Rung::Plus(1)).map(|rates| rates.len()), Ok(200));
     }
 
     /// A run at `rate` whose p99 is `p99_us`.
@@ -230,10 +219,7 @@ mod tests {
         assert_eq!(sweep.power[4], None, "an invalid run has none");
         assert!(sweep.to_string().contains("\nknee: 40/s"), "{sweep}");
         let rising = Sweep::new(curve[..2].to_vec());
-        assert_eq!(
-            (rising.knee_per_s, rising.knee_is_inside),
-            (Some(20), false)
-        );
+        assert_eq!((rising.knee_per_s, rising.knee_is_inside), (Some(20), false));
         assert!(rising.to_string().contains("at least 20/s"));
         let none = Sweep::new(curve[4..].to_vec());
         assert_eq!((none.knee_per_s, none.knee_is_inside), (None, false));
@@ -242,15 +228,9 @@ mod tests {
     #[test]
     fn a_sweep_ends_after_two_saturated_runs_in_a_row() {
         let ladder = Ladder::new(1, 9, Rung::Plus(1)).unwrap();
-        let offered = |valid| Report {
-            offered_per_s: Some(1.0),
-            ..run(1, 1.0, valid)
-        };
+        let offered = |valid| Report { offered_per_s: Some(1.0), ..run(1, 1.0, valid) };
         let (good, late) = (offered(true), offered(false));
-        let bad = Report {
-            acked_per_s: 0.5,
-            ..late.clone()
-        };
+        let bad = Report { acked_per_s: 0.5, ..late.clone() };
         let next = |runs: &[&Report]| {
             let runs: Vec<Report> = runs.iter().map(|run| (*run).clone()).collect();
             ladder.next(&runs)

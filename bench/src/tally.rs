@@ -171,10 +171,7 @@ impl Tally {
         }
         let span = acked.since(self.acked_before);
         if span > self.longest_gap.span {
-            self.longest_gap = Gap {
-                span,
-                began_after: self.acked_before.since(from),
-            };
+            self.longest_gap = Gap { span, began_after: self.acked_before.since(from) };
         }
         self.acked_before = acked;
     }
@@ -190,27 +187,16 @@ mod tests {
 
     fn tally() -> Tally {
         let warmup = Duration::from_nanos(100);
-        Tally::new(
-            Window::new(Nanos(0), warmup, Duration::from_nanos(1_000)),
-            2,
-        )
+        Tally::new(Window::new(Nanos(0), warmup, Duration::from_nanos(1_000)), 2)
     }
 
     fn committed(term: u64) -> Outcome {
-        Outcome::Committed {
-            offset: 0,
-            term,
-            durability: Durability::Quorum,
-        }
+        Outcome::Committed { offset: 0, term, durability: Durability::Quorum }
     }
 
     fn end(tally: &mut Tally, planned: u64, ended: u64, outcome: Outcome) {
         let (planned, sent, ended) = (Nanos(planned), Nanos(planned + 1), Nanos(ended));
-        let at = Instants {
-            planned,
-            sent,
-            ended,
-        };
+        let at = Instants { planned, sent, ended };
         tally.on_sent(planned, Nanos(1));
         tally.on_end(0, 7, at, outcome);
     }
@@ -218,11 +204,8 @@ mod tests {
     #[test]
     fn only_appends_scheduled_in_the_window_count() {
         let mut tally = tally();
-        let outcomes = [
-            committed(1),
-            Outcome::NotCommitted(NotCommittedReason::Overloaded),
-            Outcome::Unknown,
-        ];
+        let outcomes =
+            [committed(1), Outcome::NotCommitted(NotCommittedReason::Overloaded), Outcome::Unknown];
         for outcome in outcomes {
             for planned in [99, 100, 1_099, 1_100] {
                 end(&mut tally, planned, 1_200, outcome);
@@ -244,11 +227,7 @@ mod tests {
         let mut tally = tally();
         let mut ack = |log, ended, term| {
             let ended = Nanos(ended);
-            let at = Instants {
-                planned: ended,
-                sent: ended,
-                ended,
-            };
+            let at = Instants { planned: ended, sent: ended, ended };
             tally.on_end(log, 7, at, committed(term));
             tally.leader_change_count
         };
@@ -256,11 +235,7 @@ mod tests {
         assert_eq!(ack(0, 20, 4), 0, "a change during warm-up");
         assert_eq!(ack(1, 200, 9), 0, "another log's first term");
         assert_eq!(ack(0, 300, 5), 1);
-        assert_eq!(
-            ack(0, 310, 4),
-            1,
-            "a late acknowledgement from the previous term"
-        );
+        assert_eq!(ack(0, 310, 4), 1, "a late acknowledgement from the previous term");
         assert_eq!(ack(0, 320, 5), 1);
         assert_eq!(ack(1, 330, 11), 2);
     }
@@ -279,21 +254,9 @@ mod tests {
             (tally.longest_gap.span.0, tally.longest_gap.began_after.0)
         };
         assert_eq!(acks_at(&[200, 300, 900, 1_000], false), (600, 200));
-        assert_eq!(
-            acks_at(&[50, 90, 800, 1_050], false),
-            (700, 0),
-            "at the beginning"
-        );
-        assert_eq!(
-            acks_at(&[200, 300, 400, 500], false),
-            (600, 400),
-            "at the end"
-        );
-        assert_eq!(
-            acks_at(&[200, 800, 1_900], false),
-            (1_100, 700),
-            "beyond the end"
-        );
+        assert_eq!(acks_at(&[50, 90, 800, 1_050], false), (700, 0), "at the beginning");
+        assert_eq!(acks_at(&[200, 300, 400, 500], false), (600, 400), "at the end");
+        assert_eq!(acks_at(&[200, 800, 1_900], false), (1_100, 700), "beyond the end");
         assert_eq!(
             acks_at(&[200, 800], true),
             (2_200, 700),

@@ -163,9 +163,6 @@ pub(crate) fn write_heading(f: &mut fmt::Formatter<'_>) -> fmt::Result {
 pub(crate) fn write_row(f: &mut fmt::Formatter<'_>, name: &str, summary: &Summary) -> fmt::Result {
     // A long name takes room from the first column.
     let [first, rest @ ..] = summary.figures();
-    let (width, rest) = (
-        19usize.saturating_sub(name.len()),
-        rest.map(|it| format!("{it:>11}")),
-    );
+    let (width, rest) = (19usize.saturating_sub(name.len()), rest.map(|it| format!("{it:>11}")));
     writeln!(f, "{name} {first:>width$}{}", rest.concat())
 }

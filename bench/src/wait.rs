@@ -62,11 +62,7 @@ impl Timer {
         )]
         let fd = AsyncFd::new(fd)?;
         let polled_ns = AtomicU64::new(0);
-        Ok(Self {
-            fd,
-            mode,
-            polled_ns,
-        })
+        Ok(Self { fd, mode, polled_ns })
     }
 
     pub(crate) fn polled_time(&self) -> Duration {
@@ -94,10 +90,7 @@ impl Timer {
             tv_sec: i64::try_from(at.0 / 1_000_000_000).expect("the seconds fit in i64"),
             tv_nsec: i64::try_from(at.0 % 1_000_000_000).expect("less than a second"),
         };
-        let once = Itimerspec {
-            it_interval: Timespec::default(),
-            it_value: instant,
-        };
+        let once = Itimerspec { it_interval: Timespec::default(), it_value: instant };
         timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &once)?;
         while clock::now() < at {
             let mut ready = self.fd.readable().await?;
@@ -145,11 +138,7 @@ struct Spinning {
 
 impl Spinner {
     pub(crate) fn new(mode: SpinMode) -> Self {
-        Self {
-            spin: Spin::new(mode),
-            state: State::Busy,
-            spin_ns: 0,
-        }
+        Self { spin: Spin::new(mode), state: State::Busy, spin_ns: 0 }
     }
 
     /// Total CPU time spent spinning.
@@ -211,10 +200,7 @@ impl Spinner {
         }
         State::Spinning(match now.since(spinning.yielded_at).0 >= YIELD_NS {
             true => spinning.yield_core(now),
-            false => Spinning {
-                last_yield_ns: 0,
-                ..spinning
-            },
+            false => Spinning { last_yield_ns: 0, ..spinning },
         })
     }
 
@@ -232,12 +218,7 @@ impl Spinning {
         rustix::thread::sched_yield();
         let yielded_at = clock::now();
         let last_yield_ns = yielded_at.since(now).0;
-        Self {
-            yielded_at,
-            last_yield_ns,
-            yielded_ns: self.yielded_ns + last_yield_ns,
-            ..self
-        }
+        Self { yielded_at, last_yield_ns, yielded_ns: self.yielded_ns + last_yield_ns, ..self }
     }
 }
 
@@ -282,10 +263,9 @@ mod tests {
 
     #[test]
     fn spinner_polls_again_until_its_budget_ends() {
-        for (mode, spins) in [
-            (SpinMode::Never, false),
-            (SpinMode::Adaptive(Duration::from_micros(100)), true),
-        ] {
+        for (mode, spins) in
+            [(SpinMode::Never, false), (SpinMode::Adaptive(Duration::from_micros(100)), true)]
+        {
             block_on(async move {
                 let mut spinner = Spinner::new(mode);
                 let mut polls = 0;

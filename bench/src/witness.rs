@@ -37,10 +37,7 @@ impl Witness {
     /// `FloorError`.
     pub fn new(dir: &Path) -> Result<Self, FloorError> {
         let (mut files, calibration) = scratch_files(dir, 1)?;
-        Ok(Self {
-            file: files.remove(0),
-            mode: calibration.mode,
-        })
+        Ok(Self { file: files.remove(0), mode: calibration.mode })
     }
 
     /// Starts probing on a new thread.

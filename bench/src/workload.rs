@@ -119,10 +119,7 @@ impl Mode {
     /// A closed loop without bursts.
     #[must_use]
     pub fn closed(concurrency: usize) -> Self {
-        Self::Closed {
-            concurrency,
-            burst_size: 1,
-        }
+        Self::Closed { concurrency, burst_size: 1 }
     }
 }
 
@@ -172,10 +169,7 @@ pub(crate) async fn run_under<T: Target>(
     let in_flight = RefCell::new(none_in_flight(window));
     let mut spinner = Spinner::new(plan.spin);
     let schedule = match plan.mode {
-        Mode::Open {
-            rate_per_s,
-            arrivals,
-        } => Some(Schedule::new(started, rate_per_s, arrivals)),
+        Mode::Open { rate_per_s, arrivals } => Some(Schedule::new(started, rate_per_s, arrivals)),
         Mode::Closed { .. } => None,
     };
     let schedule = RefCell::new(schedule);
@@ -198,9 +192,7 @@ pub(crate) async fn run_under<T: Target>(
     let mut produced = pin!(producer.produce(plan.mode, &timer));
     let all = poll_fn(|context| {
         control.publish(in_flight.borrow().tally());
-        turn(&in_flight, &mut spinner, context, |at| {
-            produced.as_mut().poll(at)
-        })
+        turn(&in_flight, &mut spinner, context, |at| produced.as_mut().poll(at))
     });
     tokio::select! {
         result = timeout(time_limit, unconstrained(all)) => result.unwrap_or(Ok(()))?,
@@ -222,9 +214,7 @@ pub(crate) async fn run_under<T: Target>(
     let ended = clock::now();
     let sent_count = in_flight.borrow().sent_count();
     // Count appends that were scheduled but never sent, so that the report shows the shortfall.
-    let unsent_count = schedule
-        .take()
-        .map_or(0, |schedule| schedule.rest_count(window));
+    let unsent_count = schedule.take().map_or(0, |schedule| schedule.rest_count(window));
     let tally = in_flight.replace(none_in_flight(window)).give_up(ended);
     Ok(Measured {
         window,
@@ -282,10 +272,7 @@ impl<T: Target> Producer<'_, T> {
     async fn produce(&self, mode: Mode, timer: &Timer) -> io::Result<()> {
         match mode {
             Mode::Open { .. } => self.produce_open(timer).await,
-            Mode::Closed {
-                concurrency,
-                burst_size,
-            } => {
+            Mode::Closed { concurrency, burst_size } => {
                 self.produce_closed(concurrency, burst_size).await;
                 Ok(())
             }
@@ -329,10 +316,7 @@ impl<T: Target> Producer<'_, T> {
 
     async fn produce_closed(&self, concurrency: usize, burst_size: usize) {
         let sizes = 1..=concurrency;
-        assert!(
-            sizes.contains(&burst_size),
-            "the burst size exceeds the concurrency"
-        );
+        assert!(sizes.contains(&burst_size), "the burst size exceeds the concurrency");
         let mut number = 0;
         while clock::now() < self.window.until {
             let room = concurrency.saturating_sub(self.in_flight.borrow().in_flight_count());
@@ -373,13 +357,7 @@ impl<T: Target> Producer<'_, T> {
             let since = if is_same { blocked_since } else { sent };
             self.backpressure.set((since, clock::now()));
         }
-        let offered = Offered {
-            lane,
-            size,
-            planned,
-            sent,
-            slip,
-        };
+        let offered = Offered { lane, size, planned, sent, slip };
         self.in_flight.borrow_mut().push(offered, pending);
     }
 }
@@ -406,14 +384,8 @@ impl Source {
     fn new(sizes: Vec<usize>) -> Self {
         let size_max = sizes.iter().max().copied();
         let size_max = size_max.expect("at least one record size");
-        assert!(
-            size_max <= RECORD_SIZE_MAX,
-            "a record exceeds the size limit"
-        );
-        Self {
-            bytes: random_bytes(SOURCE_SIZE + size_max).into(),
-            sizes,
-        }
+        assert!(size_max <= RECORD_SIZE_MAX, "a record exceeds the size limit");
+        Self { bytes: random_bytes(SOURCE_SIZE + size_max).into(), sizes }
     }
 
     fn record(&self, number: u64) -> Bytes {
@@ -466,10 +438,7 @@ mod tests {
         make: impl FnOnce(FakeTarget) -> T,
         stall: Option<Stall>,
     ) -> Measured {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let fake = FakeTarget::default();
             tokio::task::spawn_local(fake.clone().serve(stall));
@@ -496,19 +465,13 @@ mod tests {
         Some(Stall { after_count, span })
     }
 
-    const OPEN: Mode = Mode::Open {
-        rate_per_s: 10_000,
-        arrivals: Arrivals::Even,
-    };
+    const OPEN: Mode = Mode::Open { rate_per_s: 10_000, arrivals: Arrivals::Even };
 
     #[test]
     fn open_loop_charges_a_stall_to_every_append_due_during_it() {
         let measured = run_on(&plan(OPEN), |fake| fake, stall_after(3_000));
         let tally = &measured.tally;
-        assert_eq!(
-            (measured.planned_count, tally.acked_count),
-            (11_000, 11_000)
-        );
+        assert_eq!((measured.planned_count, tally.acked_count), (11_000, 11_000));
         // 2,000 of 11,000 appends were due during the stall, so it shows even in the p90.
         let p99 = tally.response.percentile(Share::P99).unwrap();
         assert!(p99.0 >= 150_000_000, "p99 hides the stall: {p99}");
@@ -522,12 +485,7 @@ mod tests {
         // This is coordinated omission, the reason why the closed loop is not the default.
         let measured = run_on(&plan(Mode::closed(1)), |fake| fake, stall_after(100));
         let tally = &measured.tally;
-        let slow = |share| {
-            tally
-                .response
-                .at(share)
-                .is_some_and(|at| at.0 >= 150_000_000)
-        };
+        let slow = |share| tally.response.at(share).is_some_and(|at| at.0 >= 150_000_000);
         assert!(tally.response.max().0 >= 200_000_000 && tally.acked_count > 200);
         assert!(!slow(Share::P50) && measured.sent_count == measured.planned_count);
     }
@@ -606,11 +564,7 @@ mod tests {
 
     #[test]
     fn generator_delay_before_backpressure_counts_as_slip() {
-        let measured = run_on(
-            &plan(OPEN),
-            |fake| LateAndBackpressured(fake, 0.into()),
-            None,
-        );
+        let measured = run_on(&plan(OPEN), |fake| LateAndBackpressured(fake, 0.into()), None);
         let slip = measured.tally.slip.percentile(Share::P99).unwrap();
         assert!(slip.0 >= 150_000_000, "{slip}");
     }
@@ -623,8 +577,7 @@ mod tests {
 
         async fn offer(&self, lane: usize, record: Bytes) -> Self::Pending {
             if lane == 0 {
-                self.1
-                    .on_arrived(crate::stamp::planned_at(&record).unwrap());
+                self.1.on_arrived(crate::stamp::planned_at(&record).unwrap());
             }
             self.0.offer(lane, record).await
         }
@@ -656,16 +609,10 @@ mod tests {
 
     #[test]
     fn unanswered_appends_count_as_unknown() {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         // Only whole bursts are sent.
         for (burst_size, sent_count) in [(1, 7), (3, 6), (7, 7)] {
-            let mut plan = plan(Mode::Closed {
-                concurrency: 7,
-                burst_size,
-            });
+            let mut plan = plan(Mode::Closed { concurrency: 7, burst_size });
             plan.duration = Duration::from_millis(20);
             plan.drain = Duration::from_millis(20);
             let measured = runtime.block_on(run(&Unresponsive, &plan)).unwrap();

@@ -87,12 +87,8 @@ impl Drop for ScratchDir {
 
 /// A ring with few receive buffers, for one operation at a time.
 pub(crate) fn ring(spin: SpinMode) -> Result<Ring, RingError> {
-    let options = RingOptions {
-        buffer_count: 16,
-        buffer_size: 4096,
-        spin,
-        ..RingOptions::default()
-    };
+    let options =
+        RingOptions { buffer_count: 16, buffer_size: 4096, spin, ..RingOptions::default() };
     Ring::with_backend(&options, IoBackend::Auto)
 }
 
@@ -142,8 +138,7 @@ impl Writer {
         let doing = "a durable write";
         let started = clock::now();
         let page = [self.page.clone()];
-        self.ring
-            .write(Token(0), &self.file, self.position, page, self.mode);
+        self.ring.write(Token(0), &self.file, self.position, page, self.mode);
         wait(&mut self.ring, &mut self.completions, doing)?;
         let ended = clock::now();
         let completion = self.completions.pop();

@@ -32,40 +32,19 @@ fn topic(name: &str, partitions: u64) -> Change {
 impl Cluster {
     /// The nodes after the first `members` are joining.
     fn new(members: u64, total: u64, rack_count: u64) -> Self {
-        let voter = |id| Voter {
-            id: NodeId(id),
-            name: format!("n{id}"),
-            address: format!("h:{id}"),
-        };
+        let voter =
+            |id| Voter { id: NodeId(id), name: format!("n{id}"), address: format!("h:{id}") };
         let founders = Topology::fixed(&[1, 2, 3].map(voter), &[], &Placement::SINGLE);
         let (catalog, health) = (Catalog::founding(founders), Health::default());
-        let mut it = Self {
-            catalog,
-            health,
-            entry_count: 0,
-        };
+        let mut it = Self { catalog, health, entry_count: 0 };
         it.catalog.enable();
         it.commit(it.catalog.found(it.catalog.topology()));
-        for Voter {
-            id: node,
-            name,
-            address,
-        } in (1..=total).map(voter)
-        {
+        for Voter { id: node, name, address } in (1..=total).map(voter) {
             let rack = node.0.checked_rem(rack_count);
             let rack = rack.map_or(String::new(), |it| format!("r{it}"));
             match node.0 {
-                ..=3 => it.commit(Action::Announce {
-                    node,
-                    address,
-                    rack,
-                }),
-                _ => drop(it.run(&Change::Register {
-                    node,
-                    name,
-                    address,
-                    rack,
-                })),
+                ..=3 => it.commit(Action::Announce { node, address, rack }),
+                _ => drop(it.run(&Change::Register { node, name, address, rack })),
             }
         }
         it.run(&Change::AddMembers(node_names(4..=members)));
@@ -84,23 +63,14 @@ impl Cluster {
         self.commit(action.expect("it is an edit"));
         while !self.catalog.is_settled() {
             let topology = self.catalog.topology().clone();
-            let settled = topology.logs.iter().map(|(group, log)| {
-                (
-                    *group,
-                    Settled {
-                        epoch: log.epoch,
-                        ..Settled::default()
-                    },
-                )
-            });
+            let settled = topology
+                .logs
+                .iter()
+                .map(|(group, log)| (*group, Settled { epoch: log.epoch, ..Settled::default() }));
             let (mut settled, applied) = (Vec::from_iter(settled), topology.revision);
             for &node in topology.nodes.keys() {
                 let settled = std::mem::take(&mut settled);
-                self.commit(Action::Progress {
-                    node,
-                    applied,
-                    settled,
-                });
+                self.commit(Action::Progress { node, applied, settled });
             }
         }
         plan.bytes
@@ -146,9 +116,7 @@ fn growth() {
                 let copied = cluster.run(&Change::AddMembers(node_names(from + 1..=to)));
                 let bytes = Vec::from_iter(cluster.bytes().into_values().map(|it| it as f64));
                 let mean = bytes.iter().sum::<f64>() / to as f64;
-                fullest = bytes
-                    .iter()
-                    .fold(fullest, |most, it| f64::max(most, it / mean));
+                fullest = bytes.iter().fold(fullest, |most, it| f64::max(most, it / mean));
                 moved = f64::max(moved, copied as f64 / (mean * (to - from) as f64));
             }
             println!(
@@ -181,10 +149,7 @@ fn scale() {
                 started.elapsed()
             };
             let seconds = (0..3).map(time).min().unwrap_or_default().as_secs_f64();
-            (
-                seconds * 1e3,
-                allocation_counter::measure(plan).bytes_max as f64 / 1024.0,
-            )
+            (seconds * 1e3, allocation_counter::measure(plan).bytes_max as f64 / 1024.0)
         })
     });
     println!("100 nodes and 1,000 logs, then 1,000 and 10,000, in three racks");

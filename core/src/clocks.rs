@@ -33,20 +33,13 @@ impl Dates {
     /// The time of a single clock.
     #[must_use]
     pub fn at(time: u64) -> Self {
-        Self {
-            earliest: time,
-            latest: time,
-            is_confirmed: false,
-        }
+        Self { earliest: time, latest: time, is_confirmed: false }
     }
 
     /// Bounds that still hold after this time.
     #[must_use]
     pub fn after(self, elapsed: Nanos) -> Self {
-        Self {
-            latest: advance(self.latest, elapsed),
-            ..self
-        }
+        Self { latest: advance(self.latest, elapsed), ..self }
     }
 
     /// Whether a stored date came from a clock that was ahead, and should be replaced with `latest`. A single
@@ -80,8 +73,7 @@ pub struct Clocks(pub(crate) BTreeMap<NodeId, (Nanos, Reading)>);
 impl Clocks {
     /// Adds the time that one of the [`sources`] has just answered.
     pub fn add(&mut self, now: Nanos, node: NodeId, time: u64, asked_at: Nanos) {
-        self.0
-            .insert(node, (now, Reading::Taken { time, asked_at }));
+        self.0.insert(node, (now, Reading::Taken { time, asked_at }));
     }
 
     /// Adds the readings of another shard.
@@ -124,10 +116,7 @@ impl Clocks {
             let Some(since) = older_since(&node) else {
                 return value(node);
             };
-            let others = members
-                .members()
-                .iter()
-                .filter(|it| older_since(it).is_none());
+            let others = members.members().iter().filter(|it| older_since(it).is_none());
             let counts = |it: &Option<T>| it.is_some() || now.since(since) < REPORT_TTL;
             others.map(|it| value(*it)).filter(counts).min()?
         })
@@ -150,11 +139,7 @@ impl Clocks {
         let Reverse(latest) = self.reached(now, members, |it| Some(Reverse(range(it)?.1)))?;
         let is_confirmed =
             members.is_quorum(|it| range(it).is_some()) && !members.is_quorum(|it| it == me);
-        Some(Dates {
-            earliest,
-            latest,
-            is_confirmed,
-        })
+        Some(Dates { earliest, latest, is_confirmed })
     }
 
     /// The time for a log with these voters. Another node may have no links to them, and then goes by the
@@ -165,9 +150,7 @@ impl Clocks {
         match voters.first().and_then(|_| of(voters)) {
             None if !voters.contains(&me) => {
                 let heard = self.0.keys().filter(|it| self.range(now, **it).is_some());
-                of(&Vec::from_iter(
-                    heard.copied().take(VOTER_COUNT_MAX - 1).chain([me]),
-                ))
+                of(&Vec::from_iter(heard.copied().take(VOTER_COUNT_MAX - 1).chain([me])))
             }
             dates => dates,
         }

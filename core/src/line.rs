@@ -124,11 +124,7 @@ mod tests {
 
     fn claim(reader: usize, (_, size, _, is_at_end): Habit) -> Claim<usize> {
         let size = size << 10;
-        Claim {
-            reader,
-            size,
-            is_at_end,
-        }
+        Claim { reader, size, is_at_end }
     }
 
     /// Each reader's percentage of the bytes, if all ask again at once.
@@ -185,11 +181,7 @@ mod tests {
 
     #[test]
     fn a_new_read_waits_for_at_most_one_round_and_at_the_end_for_none() {
-        for (habit, expected) in [
-            (REPLAY, 156),
-            ((1, 1024, 0, true), 0),
-            ((200, 64, 0, true), 0),
-        ] {
+        for (habit, expected) in [(REPLAY, 156), ((1, 1024, 0, true), 0), ((200, 64, 0, true), 0)] {
             // The first of these readers also replays.
             for reader in [0, 999].into_iter().skip(usize::from(!habit.3)) {
                 let mut line = busy_line();

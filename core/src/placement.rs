@@ -15,10 +15,7 @@ pub struct Placement {
 
 impl Placement {
     /// One shard that holds every log.
-    pub const SINGLE: Self = Self {
-        shard_count: 1,
-        shards: BTreeMap::new(),
-    };
+    pub const SINGLE: Self = Self { shard_count: 1, shards: BTreeMap::new() };
 
     /// A recorded placement; `None` if the count or one of the shards is out of range.
     pub fn new(
@@ -28,13 +25,8 @@ impl Placement {
         let logs = logs.into_iter().filter(|(_, shard)| shard.0 > 0);
         let shards: BTreeMap<GroupId, ShardId> = logs.collect();
         let is_valid = (1..=SHARD_COUNT_MAX).contains(&shard_count)
-            && shards
-                .values()
-                .all(|shard| usize::from(shard.0) < shard_count);
-        is_valid.then_some(Self {
-            shard_count: shard_count as u16,
-            shards,
-        })
+            && shards.values().all(|shard| usize::from(shard.0) < shard_count);
+        is_valid.then_some(Self { shard_count: shard_count as u16, shards })
     }
 
     /// Groups 1 to `log_count`, assigned round-robin; `None` if the count is out of range.

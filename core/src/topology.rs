@@ -155,11 +155,7 @@ pub struct Topology {
     pub identity: u64,
     /// The latest revision that may have taken a right away. From [`Level::V5`] on, that includes the nodes' right
     /// to delete records by a log's retention or compaction.
-    #[serde(
-        default,
-        skip_serializing_if = "is_default",
-        rename = "access_revision"
-    )]
+    #[serde(default, skip_serializing_if = "is_default", rename = "access_revision")]
     pub restriction_revision: u64,
 }
 
@@ -282,11 +278,7 @@ impl RestorePoint {
     #[must_use]
     pub fn new(epoch: i32, offset: u64) -> Self {
         let term = 0;
-        Self {
-            epoch,
-            offset,
-            term,
-        }
+        Self { epoch, offset, term }
     }
 }
 
@@ -355,10 +347,7 @@ impl Granularity {
     /// Takes the fields that `change` sets. There, `u64::MAX` clears a field.
     pub(crate) fn changed(self, change: Self) -> Self {
         let field = |new: Option<u64>, old| new.or(old).filter(|it| *it != u64::MAX);
-        Self {
-            bytes: field(change.bytes, self.bytes),
-            millis: field(change.millis, self.millis),
-        }
+        Self { bytes: field(change.bytes, self.bytes), millis: field(change.millis, self.millis) }
     }
 }
 
@@ -560,14 +549,8 @@ impl Topology {
             revision: 0,
             level: Level::V0,
             shard_count: placement.shard_count(),
-            nodes: voters
-                .iter()
-                .map(|it| (it.id, Arc::new(node(it))))
-                .collect(),
-            logs: logs
-                .iter()
-                .map(|it| (it.group, Arc::new(log(it))))
-                .collect(),
+            nodes: voters.iter().map(|it| (it.id, Arc::new(node(it)))).collect(),
+            logs: logs.iter().map(|it| (it.group, Arc::new(log(it)))).collect(),
             next_group: GroupId(logs.iter().map(|log| log.group.0).max().unwrap_or(0) + 1),
             move_rate_limit: None,
             archive: None,

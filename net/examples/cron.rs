@@ -13,9 +13,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Waits to win the election, runs the job twice, and then shuts down.
 async fn host(client: Client, name: &str) -> Result<()> {
-    let lease = client
-        .campaign("cron", name, Duration::from_secs(30))
-        .await?;
+    let lease = client.campaign("cron", name, Duration::from_secs(30)).await?;
     let runs = client.with_token(lease.token()).log("cron-runs");
     for _ in 0..2 {
         tokio::select! {
@@ -42,10 +40,5 @@ pub(crate) async fn run(client: Client) -> Result<Vec<Record>> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    run(Client::builder()
-        .endpoints(["127.0.0.1:7401"])
-        .connect()
-        .await?)
-    .await
-    .map(drop)
+    run(Client::builder().endpoints(["127.0.0.1:7401"]).connect().await?).await.map(drop)
 }

@@ -114,9 +114,7 @@ impl Queue {
     async fn serve(&self) {
         let (sender, mut lines) = mpsc::channel(1);
         std::thread::spawn(move || {
-            std::io::stdin()
-                .lines()
-                .try_for_each(|it| sender.blocking_send(it))
+            std::io::stdin().lines().try_for_each(|it| sender.blocking_send(it))
         });
         while let Some(Ok(line)) = lines.recv().await {
             let answer = self.answer(line).await;
@@ -152,10 +150,8 @@ pub(crate) async fn run(args: Vec<String>) -> Result<()> {
     };
     let layout = layout(number, addresses);
     let node = Node::builder(dir).create_if_missing(layout).start()?;
-    let queue = Queue {
-        client: node.client_builder().connect().await?,
-        state: watch::Sender::default(),
-    };
+    let queue =
+        Queue { client: node.client_builder().connect().await?, state: watch::Sender::default() };
     tokio::select! {
         ended = node.stopped() => ended.map_err(|it| node.exclusion().map_or(it.to_string(), String::from))?,
         () = repeat(|| queue.follow()) => {}

@@ -32,11 +32,7 @@ static CORRECTION: AtomicI64 = AtomicI64::new(0);
 #[doc(hidden)]
 #[must_use]
 pub fn agreed_date() -> UnixSeconds {
-    UnixSeconds(
-        date()
-            .0
-            .saturating_add_signed(CORRECTION.load(Ordering::Relaxed)),
-    )
+    UnixSeconds(date().0.saturating_add_signed(CORRECTION.load(Ordering::Relaxed)))
 }
 
 pub(crate) fn set_correction(seconds: i64) {
@@ -44,9 +40,7 @@ pub(crate) fn set_correction(seconds: i64) {
 }
 
 pub(crate) fn date_millis() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |it| it.as_millis() as u64)
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as u64)
 }
 
 /// Fills `bytes` from the kernel's generator, waiting for it to be seeded (once, early in boot).

@@ -109,9 +109,7 @@ fn read_file(path: &Path) -> Option<String> {
 
 /// The number after a name at the start of a line.
 fn field(text: &str, name: &str) -> Option<usize> {
-    let mut lines = text
-        .lines()
-        .map(|it| it.split([' ', ':']).filter(|it| !it.is_empty()));
+    let mut lines = text.lines().map(|it| it.split([' ', ':']).filter(|it| !it.is_empty()));
     lines.find_map(|mut it| (it.next() == Some(name)).then(|| it.next()?.parse().ok())?)
 }
 
@@ -127,13 +125,7 @@ fn limits(read: impl Fn(&Path) -> Option<String>) -> Vec<(usize, usize)> {
     for line in cgroups.lines() {
         let (root, names, usage, prefix, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..]
         {
-            [_, "", cgroup] => (
-                "/sys/fs/cgroup",
-                &["max", "high"][..],
-                "current",
-                "",
-                cgroup,
-            ),
+            [_, "", cgroup] => ("/sys/fs/cgroup", &["max", "high"][..], "current", "", cgroup),
             [_, controllers, cgroup] if controllers.split(',').any(|it| it == "memory") => (
                 "/sys/fs/cgroup/memory",
                 &["limit_in_bytes"][..],
@@ -156,10 +148,7 @@ fn limits(read: impl Fn(&Path) -> Option<String>) -> Vec<(usize, usize)> {
                 let cached = ["active_file", "inactive_file"]
                     .map(|it| field(&stat, &format!("{prefix}{it}")));
                 let used = number(usage).unwrap_or(0);
-                limits.push((
-                    limit,
-                    used.saturating_sub(cached.into_iter().flatten().sum()),
-                ));
+                limits.push((limit, used.saturating_sub(cached.into_iter().flatten().sum())));
             }
         }
     }
@@ -187,49 +176,28 @@ mod tests {
 
     #[test]
     fn the_lowest_limit_and_the_least_headroom_count() {
-        assert_eq!(
-            memory("0::/\n", &[("memory.max", "max")]),
-            (Some(10_240), Some(7168))
-        );
-        assert_eq!(
-            memory("0::/\n", &[("memory.max", "5000")]),
-            (Some(5000), Some(4500))
-        );
+        assert_eq!(memory("0::/\n", &[("memory.max", "max")]), (Some(10_240), Some(7168)));
+        assert_eq!(memory("0::/\n", &[("memory.max", "5000")]), (Some(5000), Some(4500)));
         let nested = [
             ("a/b/memory.max", "5000"),
             ("a/b/memory.current", "4900"),
-            (
-                "a/b/memory.stat",
-                "anon 1\nactive_file 100\ninactive_file 200",
-            ),
+            ("a/b/memory.stat", "anon 1\nactive_file 100\ninactive_file 200"),
             ("a/memory.high", "4000"),
         ];
         assert_eq!(memory("0::/a/b\n", &nested), (Some(4000), Some(-100)));
         let version_1 = [
             ("memory/memory.limit_in_bytes", "3000"),
             ("memory/memory.usage_in_bytes", "2000"),
-            (
-                "memory/memory.stat",
-                "active_file 7\ntotal_inactive_file 500",
-            ),
+            ("memory/memory.stat", "active_file 7\ntotal_inactive_file 500"),
             ("memory/docker/memory.limit_in_bytes", "9223372036854771712"),
         ];
-        assert_eq!(
-            memory("5:cpu:/x\n4:memory:/docker/1\n", &version_1),
-            (Some(3000), Some(1200))
-        );
+        assert_eq!(memory("5:cpu:/x\n4:memory:/docker/1\n", &version_1), (Some(3000), Some(1200)));
         let outer = [
             ("memory/memory.limit_in_bytes", "9223372036854771712"),
             ("memory/memory.usage_in_bytes", "700"),
-            (
-                "memory/memory.stat",
-                "rss 1\nhierarchical_memory_limit 3000",
-            ),
+            ("memory/memory.stat", "rss 1\nhierarchical_memory_limit 3000"),
         ];
-        assert_eq!(
-            memory("4:memory:/pod/1\n", &outer),
-            (Some(3000), Some(2000))
-        );
+        assert_eq!(memory("4:memory:/pod/1\n", &outer), (Some(3000), Some(2000)));
         assert!(limits(|_| None).is_empty());
     }
 }

@@ -44,21 +44,14 @@ impl Notices {
     pub(crate) fn new() -> (Self, Receiver<String>) {
         let (sender, receiver) = bounded(NOTICE_COUNT_MAX);
 
-        let notices = Self {
-            sender,
-            prefix: String::new(),
-            nodes: BTreeMap::new(),
-            last: BTreeMap::new(),
-        };
+        let notices =
+            Self { sender, prefix: String::new(), nodes: BTreeMap::new(), last: BTreeMap::new() };
         (notices, receiver)
     }
 
     /// The sender for one shard of several. Its notices name the shard.
     pub(crate) fn of_shard(&self, shard: ShardId) -> Self {
-        Self {
-            prefix: format!("shard {shard}: "),
-            ..self.clone()
-        }
+        Self { prefix: format!("shard {shard}: "), ..self.clone() }
     }
 
     /// Whether a line that can wait would leave room for those that cannot.
@@ -86,19 +79,13 @@ impl Notices {
     pub(crate) fn peer_refused(&mut self, peer: NodeId, why: &str) {
         // The text comes from the network and is shown on a terminal.
         let shown: String = why.chars().filter(|char| !char.is_control()).collect();
-        self.report_once(
-            peer,
-            format!("{} refuses this node: {shown}", self.nodes[&peer].name),
-        );
+        self.report_once(peer, format!("{} refuses this node: {shown}", self.nodes[&peer].name));
     }
 
     /// A peer's host name has no address.
     pub(crate) fn peer_unresolved(&mut self, peer: NodeId) {
         let Node { name, address, .. } = &*self.nodes[&peer];
-        self.report_once(
-            peer,
-            format!("address {address:?} of {name} does not resolve; retrying"),
-        );
+        self.report_once(peer, format!("address {address:?} of {name} does not resolve; retrying"));
     }
 
     /// Skips a notice that repeats the last one about the same peer.
@@ -127,11 +114,8 @@ mod tests {
 
     #[test]
     fn repeated_notices_are_suppressed() {
-        let node = Node {
-            avoids_leading: false,
-            name: "node-2".into(),
-            address: "127.0.0.1:1".into(),
-        };
+        let node =
+            Node { avoids_leading: false, name: "node-2".into(), address: "127.0.0.1:1".into() };
         let (mut notices, receiver) = Notices::new();
         notices.set_nodes([(NodeId(2), node.into())].into());
         for _ in 0..3 {
@@ -141,10 +125,7 @@ mod tests {
         let last: Vec<String> = receiver.try_iter().collect();
         assert_eq!(
             last,
-            [
-                "node-2 refuses this node: wrong cluster",
-                "node-2 refuses this node: unknown node"
-            ]
+            ["node-2 refuses this node: wrong cluster", "node-2 refuses this node: unknown node"]
         );
     }
 }

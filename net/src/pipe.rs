@@ -105,12 +105,8 @@ pub(crate) fn open() -> io::Result<(ClientEnd, ShardEnd)> {
         client: Arc::new(bell),
         shard: OnceLock::new(),
     });
-    let client = ClientEnd {
-        pipe: Arc::clone(&pipe),
-        eventfd,
-        unread: None,
-        waits_for_room: false,
-    };
+    let client =
+        ClientEnd { pipe: Arc::clone(&pipe), eventfd, unread: None, waits_for_room: false };
     Ok((client, ShardEnd(pipe)))
 }
 

@@ -20,9 +20,7 @@ pub fn read(path: &Path) -> io::Result<String> {
 #[doc(hidden)]
 pub fn read_up_to(path: &Path, mib_max: u64) -> io::Result<String> {
     let (mut bytes, size_max) = (Vec::new(), mib_max << 20);
-    let size = File::open(path)?
-        .take(size_max + 1)
-        .read_to_end(&mut bytes)?;
+    let size = File::open(path)?.take(size_max + 1).read_to_end(&mut bytes)?;
     if size as u64 > size_max {
         return Err(invalid(format!("the file is larger than {mib_max} MiB")));
     }
@@ -83,10 +81,7 @@ pub struct Wide {
 
 impl Wide {
     pub(crate) fn big_endian(unit_size: usize) -> Self {
-        Self {
-            unit_size,
-            is_big_endian: true,
-        }
+        Self { unit_size, is_big_endian: true }
     }
 
     /// Recognises a byte order mark, or ASCII at the start. Looks at four bytes.
@@ -99,32 +94,23 @@ impl Wide {
             [0xfe, 0xff, ..] | [0, 9..0x7f, 0, 9..0x7f, ..] => (2, true),
             _ => return None,
         };
-        Some(Self {
-            unit_size,
-            is_big_endian,
-        })
+        Some(Self { unit_size, is_big_endian })
     }
 
     /// The name without the byte order, as `iconv` takes it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        if self.unit_size == 2 {
-            "UTF-16"
-        } else {
-            "UTF-32"
-        }
+        if self.unit_size == 2 { "UTF-16" } else { "UTF-32" }
     }
 
     /// Decodes up to the first invalid or incomplete character. Also returns the bytes used.
     #[must_use]
     pub fn decode(self, bytes: &[u8]) -> (String, usize) {
         let push = |unit: u32, byte: &u8| unit << 8 | u32::from(*byte);
-        let units = bytes
-            .chunks_exact(self.unit_size)
-            .map(|unit| match self.is_big_endian {
-                true => unit.iter().fold(0, push),
-                false => unit.iter().rev().fold(0, push),
-            });
+        let units = bytes.chunks_exact(self.unit_size).map(|unit| match self.is_big_endian {
+            true => unit.iter().fold(0, push),
+            false => unit.iter().rev().fold(0, push),
+        });
         let (text, unit_count);
         if self.unit_size == 2 {
             let chars = char::decode_utf16(units.map(|unit| unit as u16));

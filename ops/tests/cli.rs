@@ -14,9 +14,7 @@ fn transcripts() {
     if std::env::var_os("RINGWOOD_REWRITE").is_some() {
         let mut again = Command::new(std::env::current_exe().unwrap());
         again.args(["--exact", "transcripts"]);
-        again
-            .env_remove("RINGWOOD_REWRITE")
-            .env("TRYCMD", "overwrite");
+        again.env_remove("RINGWOOD_REWRITE").env("TRYCMD", "overwrite");
         return assert!(again.status().unwrap().success());
     }
     trycmd::TestCases::new()

@@ -13,9 +13,7 @@ fn ringwood(args: &[&str]) -> Output {
 #[test]
 fn the_printed_command_reproduces_the_failure() {
     for bug in ["VoteSentBeforeSync", "AckBeforeSync"] {
-        let args = [
-            "sim", "--seeds", "200", "--seed", "1", "--bug", bug, "-o", "json",
-        ];
+        let args = ["sim", "--seeds", "200", "--seed", "1", "--bug", bug, "-o", "json"];
         let output = ringwood(&args);
         assert_eq!(output.status.code(), Some(1), "{bug} was not detected");
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -23,10 +21,8 @@ fn the_printed_command_reproduces_the_failure() {
         let invariant = failure["invariant"].as_str().unwrap();
         let path = failure["trace"].as_str().unwrap();
         let trace = std::fs::read_to_string(path).unwrap();
-        let lines: Vec<Value> = trace
-            .lines()
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect();
+        let lines: Vec<Value> =
+            trace.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines[0]["schema"], "ringwood.trace/v1");
         assert!(failure["faults"].is_array(), "no minimised fault schedule");
         let last = lines.last().unwrap();

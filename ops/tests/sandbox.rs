@@ -18,11 +18,7 @@ use seccompiler::{
 const IO_URING_SETUP: i64 = 425;
 const IO_URING_ENTER: i64 = 426;
 const IO_URING_REGISTER: i64 = 427;
-const SYNCFS: i64 = if cfg!(target_arch = "x86_64") {
-    306
-} else {
-    267
-};
+const SYNCFS: i64 = if cfg!(target_arch = "x86_64") { 306 } else { 267 };
 const FSYNC: i64 = if cfg!(target_arch = "x86_64") { 74 } else { 82 };
 const EIO: u32 = 5;
 const EPERM: u32 = 1;
@@ -54,14 +50,10 @@ fn run_in_a_sandbox(args: &str, errno: u32) -> Output {
 fn a_node_that_must_use_io_uring_names_the_sandbox() {
     let fleet = Fleet::init(1, "--logs log-0");
     let dir = fleet.dir("n1");
-    for (errno, cause) in [
-        (EPERM, "io_uring is forbidden here"),
-        (ENOSYS, "this kernel has no io_uring"),
-    ] {
-        let args = format!(
-            "serve {} --listen 127.0.0.1:0 --io-backend io_uring",
-            dir.display()
-        );
+    for (errno, cause) in
+        [(EPERM, "io_uring is forbidden here"), (ENOSYS, "this kernel has no io_uring")]
+    {
+        let args = format!("serve {} --listen 127.0.0.1:0 --io-backend io_uring", dir.display());
         let output = run_in_a_sandbox(&args, errno);
         let text = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(5), "{text}");
@@ -87,16 +79,10 @@ fn doctor_reports_denied_io_uring_with_a_fix() {
         lines.next().map(str::to_owned).unwrap_or_default()
     };
     let fix = after("io_uring warn: io_uring is forbidden here (denied by a seccomp filter");
-    assert!(
-        fix.contains("fix: ") && fix.contains("io_uring_setup"),
-        "{text}"
-    );
+    assert!(fix.contains("fix: ") && fix.contains("io_uring_setup"), "{text}");
     assert!(!text.contains("disk BAD"), "{text}");
     let polled = text.lines().find(|line| line.starts_with("polled"));
-    assert!(
-        polled.is_some_and(|line| line.contains("zero_copy: it needs io_uring")),
-        "{text}"
-    );
+    assert!(polled.is_some_and(|line| line.contains("zero_copy: it needs io_uring")), "{text}");
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
 }
 
@@ -110,10 +96,7 @@ fn a_filter_on_io_uring_enter_alone_is_found_at_setup() {
     isolated(|| {
         deny(IO_URING_ENTER, Vec::new(), EPERM);
         let error = Ring::new(&RingOptions::default()).err();
-        assert!(
-            matches!(error, Some(RingError::Forbidden { .. })),
-            "{error:?}"
-        );
+        assert!(matches!(error, Some(RingError::Forbidden { .. })), "{error:?}");
     });
 }
 
@@ -127,11 +110,7 @@ fn polled_mode_leaves_out_each_registration_that_is_refused() {
     if all.active.is_empty() {
         return skip("needs io_uring");
     }
-    for (part, opcode) in [
-        ("registered_files", 13),
-        ("registered_ring", 20),
-        ("napi", 27),
-    ] {
+    for (part, opcode) in [("registered_files", 13), ("registered_ring", 20), ("napi", 27)] {
         let mut refused = isolated(move || {
             // The top bit selects the registered ring.
             let is_opcode = SeccompCmpOp::MaskedEq(0xff);
@@ -141,16 +120,8 @@ fn polled_mode_leaves_out_each_registration_that_is_refused() {
             report()
         });
         let why = refused.inactive.remove(part);
-        assert!(
-            why.is_some_and(|why| why.contains("not permitted")),
-            "{part}"
-        );
-        assert!(
-            refused
-                .inactive
-                .keys()
-                .all(|it| all.inactive.contains_key(it))
-        );
+        assert!(why.is_some_and(|why| why.contains("not permitted")), "{part}");
+        assert!(refused.inactive.keys().all(|it| all.inactive.contains_key(it)));
     }
 }
 
@@ -158,10 +129,7 @@ fn polled_mode_leaves_out_each_registration_that_is_refused() {
 fn waiting_on_the_ring_is_not_accounted_as_iowait() {
     const NO_IOWAIT: u64 = 1 << 7;
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = release
-        .split(['.', '-'])
-        .map_while(|part| part.parse().ok())
-        .collect();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
     if version < vec![6, 15] {
         return skip("needs Linux 6.15, for IORING_ENTER_NO_IOWAIT");
     }
@@ -169,12 +137,8 @@ fn waiting_on_the_ring_is_not_accounted_as_iowait() {
         return skip(format!("needs io_uring: {error}"));
     }
     isolated(|| {
-        let lacks_flag = SeccompCondition::new(
-            3,
-            SeccompCmpArgLen::Dword,
-            SeccompCmpOp::MaskedEq(NO_IOWAIT),
-            0,
-        );
+        let lacks_flag =
+            SeccompCondition::new(3, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(NO_IOWAIT), 0);
         let rule = SeccompRule::new(vec![lacks_flag.unwrap()]).unwrap();
         deny(IO_URING_ENTER, vec![rule], EPERM);
         let mut ring = Ring::new(&RingOptions::default()).expect("the flag is set");
@@ -199,11 +163,7 @@ fn a_syncfs_error_fails_a_write_only_if_its_own_sync_fails() {
         let durable_count = || {
             let stored = directory.store_together((0..70).map(write).collect());
             stored.synced.unwrap();
-            stored
-                .writes
-                .iter()
-                .filter(|write| write.result.is_ok())
-                .count()
+            stored.writes.iter().filter(|write| write.result.is_ok()).count()
         };
         deny(SYNCFS, Vec::new(), EIO);
         assert_eq!(durable_count(), 70);

@@ -37,10 +37,7 @@ struct Node {
 impl Node {
     fn serve(&mut self) -> Option<()> {
         if let Ok((stream, _)) = self.listener.accept() {
-            stream
-                .set_nonblocking(true)
-                .and(stream.set_nodelay(true))
-                .expect("a socket");
+            stream.set_nonblocking(true).and(stream.set_nodelay(true)).expect("a socket");
             self.stream = Some(stream);
         }
         let (mut stream, mut received) = (self.stream.as_ref()?, Vec::new());
@@ -129,10 +126,7 @@ pub(crate) fn append((log_count, in_flight, count): (u32, usize, usize)) -> f64 
             name: format!("node-{id}").into(),
             address: address.clone().into(),
         });
-        let logs = (1..=log_count).map(|group| LogName {
-            group,
-            name: name(group).into(),
-        });
+        let logs = (1..=log_count).map(|group| LogName { group, name: name(group).into() });
         Node {
             welcome: Welcome {
                 cluster: CLUSTER.0.to_le_bytes(),
@@ -149,12 +143,10 @@ pub(crate) fn append((log_count, in_flight, count): (u32, usize, usize)) -> f64 
     }));
     let serve = move || (nodes.lock().unwrap().iter_mut()).for_each(|it| _ = it.serve());
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder
-        .enable_all()
-        .on_thread_park(move || match IS_COUNTING.get() {
-            true => uncounted_turn(&serve),
-            false => serve(),
-        });
+    builder.enable_all().on_thread_park(move || match IS_COUNTING.get() {
+        true => uncounted_turn(&serve),
+        false => serve(),
+    });
     let runtime = builder.build().expect("a runtime");
     let client = runtime.block_on(Client::builder().endpoints(endpoints).connect());
     let client = client.expect("the nodes answer");

@@ -82,10 +82,7 @@ fn config(node: usize, log_count: u32) -> Config {
         name: format!("node-{node}"),
         address: format!("node-{node}:7401"),
     };
-    let log = |number| LogName {
-        group: GroupId(number),
-        name: format!("log-{number}"),
-    };
+    let log = |number| LogName { group: GroupId(number), name: format!("log-{number}") };
     Config {
         cluster: CLUSTER,
         cluster_name: "turns".to_owned(),
@@ -128,15 +125,7 @@ impl Node {
             shared_percent_min: None,
             ..Setup::default()
         };
-        let shard = Shard::open_in(
-            Nanos(0),
-            config,
-            placement,
-            topology,
-            shape,
-            setup,
-            &mut zeros,
-        );
+        let shard = Shard::open_in(Nanos(0), config, placement, topology, shape, setup, &mut zeros);
         Self {
             shard: shard.expect("a new node opens on an empty disk"),
             effects: Effects::default(),
@@ -260,9 +249,7 @@ impl Cluster {
             }
             if !self.nodes.iter().any(Node::has_input) {
                 let deadlines = self.nodes.iter().map(|node| node.shard.deadline());
-                self.now = deadlines
-                    .fold(end, Nanos::min)
-                    .max(self.now.after(Nanos(1)));
+                self.now = deadlines.fold(end, Nanos::min).max(self.now.after(Nanos(1)));
             }
         }
     }
@@ -302,11 +289,7 @@ impl Cluster {
                     packer.push(frame.head, frame.payload, out);
                     continue;
                 }
-                Effect::Reply {
-                    connection: CLIENT,
-                    frame,
-                    ..
-                } => {
+                Effect::Reply { connection: CLIENT, frame, .. } => {
                     self.replies.push(frame.head);
                     self.committed_count += take_committed_count(&mut self.replies);
                     continue;

@@ -54,10 +54,7 @@ impl Protobuf {
             payload_sum: 0,
             payload: payload.into(),
         };
-        Self {
-            append,
-            out: Vec::new(),
-        }
+        Self { append, out: Vec::new() }
     }
 }
 
@@ -104,10 +101,7 @@ struct BincodeAppend<'a> {
 
 impl Bincode {
     pub(crate) fn new(payload: Vec<u8>) -> Self {
-        Self {
-            payload,
-            out: Vec::new(),
-        }
+        Self { payload, out: Vec::new() }
     }
 }
 

@@ -95,10 +95,7 @@ pub(crate) fn write_append(
     payload: &[u8],
     out: &mut BytesMut,
 ) {
-    let claim = PayloadClaim {
-        size: payload.len() as u32,
-        sum: crc32c(payload),
-    };
+    let claim = PayloadClaim { size: payload.len() as u32, sum: crc32c(payload) };
     writer.write_with_payload(append, claim, out);
     out.extend_from_slice(payload);
     out.extend_from_slice(padding(payload.len()));

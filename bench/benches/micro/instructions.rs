@@ -87,10 +87,7 @@ pub(crate) fn check_allocations() {
     }
     for node in [LEADER, FOLLOWER] {
         let count = apply(&LOADS[0], node);
-        assert!(
-            count < 0.5,
-            "node {node} allocates {count} times per append"
-        );
+        assert!(count < 0.5, "node {node} allocates {count} times per append");
     }
 }
 

@@ -37,14 +37,10 @@ impl InstantJournal {
     fn block(&mut self, append_count: u64) {
         let start = block_start(self.index + 1, self.offset, self.previous_sum);
         let size = self.payload.len();
-        self.journal
-            .begin_block(start, size)
-            .expect("the journal has space");
+        self.journal.begin_block(start, size).expect("the journal has space");
         for number in 0..append_count {
             let header = append_header(&self.payload, self.offset + number);
-            let pushed = self
-                .journal
-                .push_append(&header, std::iter::once(&self.payload[..]));
+            let pushed = self.journal.push_append(&header, std::iter::once(&self.payload[..]));
             pushed.expect("a valid append");
         }
         let entry = self.journal.finish_block().expect("the block is not empty");

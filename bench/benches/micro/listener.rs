@@ -75,9 +75,7 @@ pub(crate) fn report(binary: &str) {
 
 /// Finds the listener's thread in the last dump, and keeps its profile beside this program.
 fn print(name: &str, home: &Path) {
-    let files = std::fs::read_dir(home)
-        .expect("the folder exists")
-        .flatten();
+    let files = std::fs::read_dir(home).expect("the folder exists").flatten();
     let dumps = files.filter(|it| it.file_name().to_string_lossy().starts_with("profile."));
     let texts = dumps.filter_map(|it| {
         let text = std::fs::read_to_string(it.path());

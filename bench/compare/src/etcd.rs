@@ -31,9 +31,8 @@ pub(crate) async fn start(
     let mut servers = Servers::new(dir, ports)?;
     let peer = |number| format!("http://127.0.0.1:{}", ports.peer(number));
     let client = |number| format!("http://127.0.0.1:{}", ports.client(number));
-    let cluster: Vec<_> = nodes()
-        .map(|(number, name)| format!("{name}={}", peer(number)))
-        .collect();
+    let cluster: Vec<_> =
+        nodes().map(|(number, name)| format!("{name}={}", peer(number))).collect();
     for (number, name) in nodes() {
         let mut command = command(&program)?;
         command.args(["--name", &name, "--data-dir", &name]);
@@ -43,12 +42,7 @@ pub(crate) async fn start(
         command.args(["--initial-advertise-peer-urls", &peer(number)]);
         command.args(["--initial-cluster", &cluster.join(",")]);
         // Raise the storage quota to 8 GiB, and do not log slow requests.
-        command.args([
-            "--quota-backend-bytes",
-            "8589934592",
-            "--log-level",
-            "error",
-        ]);
+        command.args(["--quota-backend-bytes", "8589934592", "--log-level", "error"]);
         servers.start(&name, command)?;
     }
     let (leader, version) = servers.wait_for(async || find_leader(client).await).await?;
@@ -102,9 +96,7 @@ impl Store for Etcd {
             1 => call(&self.channel, "/etcdserverpb.KV/Put", puts.remove(0)).await?,
             _ => {
                 let success = puts.into_iter().map(|put| Operation { put: Some(put) });
-                let transaction = Transaction {
-                    success: success.collect(),
-                };
+                let transaction = Transaction { success: success.collect() };
                 call(&self.channel, "/etcdserverpb.KV/Txn", transaction).await?
             }
         };
@@ -118,13 +110,9 @@ where
     A: Message + Default + 'static,
 {
     let mut grpc = Grpc::new(channel.clone());
-    grpc.ready()
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::default());
-    grpc.unary(Request::new(request), path, codec)
-        .await
-        .map(tonic::Response::into_inner)
+    grpc.unary(Request::new(request), path, codec).await.map(tonic::Response::into_inner)
 }
 
 /// A message that has no fields, or whose fields are ignored.
@@ -143,10 +131,7 @@ impl Put {
     /// Derives the key from the position in the batch, because a transaction may put each key only
     /// once.
     fn new((place, value): (usize, Bytes)) -> Self {
-        Self {
-            key: format!("log/{place:04}").into(),
-            value,
-        }
+        Self { key: format!("log/{place:04}").into(), value }
     }
 }
 

@@ -153,15 +153,11 @@ fn main() -> ExitCode {
     let is_single = |system: &System| !matches!(system, System::Nats | System::NatsLazy);
     if args.logs > 1 && (args.systems.is_empty() || args.systems.iter().any(is_single)) {
         let text = "--logs works only with the systems nats and nats-lazy";
-        Args::command()
-            .error(ErrorKind::ArgumentConflict, text)
-            .exit();
+        Args::command().error(ErrorKind::ArgumentConflict, text).exit();
     }
     // The generator and all clients share one thread, as in `ringwood bench`. It must be the main
     // thread, because the servers are killed when the thread that started them exits.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = runtime
         .map_err(io("a runtime"))
         .and_then(|runtime| runtime.block_on(compare_or_stop(&args)));
@@ -230,12 +226,7 @@ async fn compare(args: &Args, loads: &Loads, report: &mut Report) -> Result<(), 
     };
     for system in systems {
         eprintln!("{}", system.name());
-        let compared = Comparing {
-            args,
-            loads,
-            report,
-            system: *system,
-        };
+        let compared = Comparing { args, loads, report, system: *system };
         if let Err(failure) = compared.run().await {
             report.skip(system.name(), failure)?;
             eprintln!("  left out");
@@ -263,23 +254,12 @@ struct Comparing<'a> {
 impl Comparing<'_> {
     async fn run(self) -> Result<(), Failure> {
         let (dir, ports) = (&self.args.dir, Ports::new(self.args.port + NODE_COUNT));
-        let single = Shape {
-            request_count_max: self.args.window,
-            record_count_max: 1,
-        };
-        let batched = Shape {
-            request_count_max: BATCH_REQUEST_COUNT,
-            record_count_max: BATCH_SIZE_MAX,
-        };
+        let single = Shape { request_count_max: self.args.window, record_count_max: 1 };
+        let batched =
+            Shape { request_count_max: BATCH_REQUEST_COUNT, record_count_max: BATCH_SIZE_MAX };
         match self.system {
-            System::Etcd => {
-                self.compare_with(etcd::start(dir, ports, single).await?)
-                    .await
-            }
-            System::EtcdTxn => {
-                self.compare_with(etcd::start(dir, ports, batched).await?)
-                    .await
-            }
+            System::Etcd => self.compare_with(etcd::start(dir, ports, single).await?).await,
+            System::EtcdTxn => self.compare_with(etcd::start(dir, ports, batched).await?).await,
             System::Nats => {
                 let nats = nats::start(dir, ports, Durability::Synced, self.args.logs).await?;
                 self.compare_with(nats).await
@@ -298,18 +278,11 @@ impl Comparing<'_> {
     async fn compare_with<T: Target>(self, rival: Rival<T>) -> Result<(), Failure> {
         let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/release/ringwood");
         let program = self.args.ringwood.clone().unwrap_or(built);
-        let ringwood = Ringwood::start(
-            &program,
-            &self.args.dir,
-            Ports::new(self.args.port),
-            self.args.logs,
-        )
-        .await
-        .map_err(|failure| Failure::Ringwood(failure.into()))?;
-        let rounds = self
-            .loads
-            .run_rounds(&ringwood.target, &rival.target)
-            .await?;
+        let ringwood =
+            Ringwood::start(&program, &self.args.dir, Ports::new(self.args.port), self.args.logs)
+                .await
+                .map_err(|failure| Failure::Ringwood(failure.into()))?;
+        let rounds = self.loads.run_rounds(&ringwood.target, &rival.target).await?;
         self.report.add(self.system.name(), rival.info, rounds);
         Ok(())
     }

@@ -79,9 +79,8 @@ async fn start_servers(
         Durability::Synced => "sync_interval: always",
         Durability::Written => "sync_interval: 2m",
     };
-    let routes: Vec<_> = nodes()
-        .map(|(number, _)| format!("nats://127.0.0.1:{}", ports.peer(number)))
-        .collect();
+    let routes: Vec<_> =
+        nodes().map(|(number, _)| format!("nats://127.0.0.1:{}", ports.peer(number))).collect();
     for (number, name) in nodes() {
         let config = format!(
             "server_name: {name}\nlisten: \"127.0.0.1:{}\"\n\
@@ -100,11 +99,7 @@ async fn start_servers(
     let contexts = servers.wait_for(async || connect(ports).await).await?;
     let mut streams = Vec::new();
     for number in 0..log_count {
-        streams.push(
-            servers
-                .wait_for(async || open(&contexts, number).await)
-                .await?,
-        );
+        streams.push(servers.wait_for(async || open(&contexts, number).await).await?);
     }
     let info = SystemInfo {
         version: contexts[0].client().server_info().version,
@@ -141,10 +136,7 @@ async fn open(contexts: &[Context], number: usize) -> Result<Stream, Box<dyn Err
     let position = nodes().position(|(_, name)| Some(&name) == leader);
     let context = contexts[position.ok_or("a stream without a leader")?].clone();
     context.publish(name.clone(), Bytes::new()).await?.await?;
-    Ok(Stream {
-        name: name.into(),
-        context,
-    })
+    Ok(Stream { name: name.into(), context })
 }
 
 /// A target that relies on the client's own pipelining.
@@ -182,19 +174,13 @@ impl Store for Batches {
                 headers.insert("Nats-Batch-Sequence", (place + 1).to_string());
             }
             if place + 1 < count {
-                context
-                    .client()
-                    .publish_with_headers(name.clone(), headers, record)
-                    .await?;
+                context.client().publish_with_headers(name.clone(), headers, record).await?;
                 continue;
             }
             if count > 1 {
                 headers.insert("Nats-Batch-Commit", "1");
             }
-            context
-                .publish_with_headers(name.clone(), headers, record)
-                .await?
-                .await?;
+            context.publish_with_headers(name.clone(), headers, record).await?.await?;
         }
         Ok(())
     }

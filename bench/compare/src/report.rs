@@ -84,12 +84,7 @@ impl Report {
             let suffix = format!(", {} logs", self.logs);
             rows.iter_mut().for_each(|row| row.load += &suffix);
         }
-        self.comparisons.push(Comparison {
-            system,
-            info,
-            rows,
-            rounds,
-        });
+        self.comparisons.push(Comparison { system, info, rows, rounds });
     }
 
     /// Records `system` as skipped if the failure is specific to it. Otherwise returns the failure.
@@ -99,11 +94,7 @@ impl Report {
             Failure::Exited { .. } | Failure::NotReady { .. } => None,
             failure => return Err(failure),
         };
-        self.skipped.push(Skipped {
-            system,
-            reason: failure.to_string(),
-            install,
-        });
+        self.skipped.push(Skipped { system, reason: failure.to_string(), install });
         Ok(())
     }
 
@@ -128,19 +119,12 @@ impl Comparison {
 
 /// Computes the metrics from the valid rounds.
 fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
-    let counted: Vec<_> = rounds
-        .iter()
-        .filter(|round| round.exclusion.is_none())
-        .collect();
+    let counted: Vec<_> = rounds.iter().filter(|round| round.exclusion.is_none()).collect();
     let by_round =
         |load: &str, unit, figure: fn(&Measurement) -> f64, ratio: fn(f64, f64) -> f64| {
             let rival = |round: &&Round| figure(&round.rival);
             let ringwood = |round: &&Round| round.ringwood(figure);
-            let ratios = sorted(
-                counted
-                    .iter()
-                    .map(|round| ratio(ringwood(round), rival(round))),
-            );
+            let ratios = sorted(counted.iter().map(|round| ratio(ringwood(round), rival(round))));
             Row {
                 load: load.to_owned(),
                 unit,
@@ -177,9 +161,7 @@ fn rows(rounds: &[Round], window: usize) -> Vec<Row> {
             unit: "us",
             figure,
             ringwood,
-            ratio: figure
-                .zip(ringwood)
-                .map(|(rival, ringwood)| rival / ringwood),
+            ratio: figure.zip(ringwood).map(|(rival, ringwood)| rival / ringwood),
             ratio_min: None,
             ratio_max: None,
         },
@@ -337,24 +319,15 @@ mod tests {
                 ("1 in flight, p50", Some(400.0), Some(200.0), Some(2.0)),
             ]
         );
-        assert_eq!(
-            (rows[0].ratio_min, rows[0].ratio_max),
-            (Some(2.0), Some(10.0))
-        );
-        assert_eq!(
-            (rows[1].ratio_min, rows[1].ratio_max),
-            (Some(1.0), Some(4.0))
-        );
+        assert_eq!((rows[0].ratio_min, rows[0].ratio_max), (Some(2.0), Some(10.0)));
+        assert_eq!((rows[1].ratio_min, rows[1].ratio_max), (Some(1.0), Some(4.0)));
         assert_eq!(rows[2].figure, None, "300 appends have no p99");
     }
 
     #[test]
     fn rows_are_empty_without_a_valid_round() {
         let rows = rows(&[round([(1, 1.0), (1, 1.0)], Some("the floor moved"))], 64);
-        assert!(
-            rows.iter()
-                .all(|row| row.ratio.is_none() && row.figure.is_none())
-        );
+        assert!(rows.iter().all(|row| row.ratio.is_none() && row.figure.is_none()));
     }
 
     #[test]
@@ -367,21 +340,11 @@ mod tests {
             duration: Duration::from_secs(1),
         };
         let mut report = Report::new(&loads, Environment::look(), "a command".into());
-        let absent = Failure::NotInstalled {
-            program: "one",
-            install: "apt-get install one",
-        };
-        report
-            .skip("one".into(), absent)
-            .expect("the system is skipped");
+        let absent = Failure::NotInstalled { program: "one", install: "apt-get install one" };
+        report.skip("one".into(), absent).expect("the system is skipped");
         assert!(!report.has_failed(), "a missing system is not a failure");
-        let ended = Failure::Exited {
-            name: "node-2".into(),
-            log_tail: "no more".into(),
-        };
-        report
-            .skip("two".into(), ended)
-            .expect("the system is skipped");
+        let ended = Failure::Exited { name: "node-2".into(), log_tail: "no more".into() };
+        report.skip("two".into(), ended).expect("the system is skipped");
         assert!(report.has_failed());
         let text = report.to_string();
         for line in [

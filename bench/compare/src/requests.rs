@@ -65,13 +65,7 @@ async fn send<S: Store>(
     record_count_max: usize,
 ) {
     let mut taken = Vec::new();
-    while waiting
-        .lock()
-        .await
-        .recv_many(&mut taken, record_count_max)
-        .await
-        > 0
-    {
+    while waiting.lock().await.recv_many(&mut taken, record_count_max).await > 0 {
         let (records, replies): (_, Vec<_>) =
             taken.drain(..).map(|one| (one.record, one.reply)).unzip();
         let outcome = outcome(store.store(records).await);
@@ -88,9 +82,7 @@ impl Target for Requests {
 
     async fn offer(&self, _lane: usize, record: Bytes) -> Self::Pending {
         let (reply, pending) = oneshot::channel();
-        self.queue
-            .send(Waiting { record, reply })
-            .expect("the sending tasks outlive the queue");
+        self.queue.send(Waiting { record, reply }).expect("the sending tasks outlive the queue");
         pending.map(|reply| reply.unwrap_or(Outcome::Unknown))
     }
 }
@@ -100,11 +92,7 @@ impl Target for Requests {
 pub(crate) fn outcome<T, E: Display>(reply: Result<T, E>) -> Outcome {
     static PRINTED: Once = Once::new();
     match reply {
-        Ok(_) => Outcome::Committed {
-            offset: 0,
-            term: 1,
-            durability: Durability::Quorum,
-        },
+        Ok(_) => Outcome::Committed { offset: 0, term: 1, durability: Durability::Quorum },
         Err(error) => {
             PRINTED.call_once(|| eprintln!("an append failed: {error}"));
             Outcome::Unknown

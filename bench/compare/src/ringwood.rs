@@ -37,17 +37,10 @@ impl Ringwood {
         let program = program.canonicalize().map_err(io("the binary"))?;
         let mut servers = Servers::new(dir, ports)?;
         let address = |number| format!("127.0.0.1:{}", ports.client(number));
-        let voters = nodes().map(|(number, name)| VoterAddress {
-            name,
-            address: address(number),
-        });
+        let voters = nodes().map(|(number, name)| VoterAddress { name, address: address(number) });
         let voters: Vec<_> = voters.collect();
-        let logs: Vec<_> = (0..log_count)
-            .map(|number| format!("log-{number}"))
-            .collect();
-        let retention = logs
-            .iter()
-            .map(|log| format!("{log}={}", RETAINED_SIZE / log_count));
+        let logs: Vec<_> = (0..log_count).map(|number| format!("log-{number}")).collect();
+        let retention = logs.iter().map(|log| format!("{log}={}", RETAINED_SIZE / log_count));
         let retention = retention.collect::<Vec<_>>().join(",");
         for (_, name) in nodes() {
             let home = servers.home().join(&name);
@@ -59,10 +52,7 @@ impl Ringwood {
             };
             ringwood_net::init(&home, &layout)?;
             let mut command = command(&program)?;
-            command
-                .arg("serve")
-                .arg(home)
-                .args(["--retain-size", &retention]);
+            command.arg("serve").arg(home).args(["--retain-size", &retention]);
             servers.start(&name, command)?;
         }
         let client = servers
@@ -77,9 +67,6 @@ impl Ringwood {
                 Ok::<_, String>(client)
             })
             .await?;
-        Ok(Self {
-            target: ClusterTarget::new(vec![client], logs),
-            servers,
-        })
+        Ok(Self { target: ClusterTarget::new(vec![client], logs), servers })
     }
 }

@@ -94,19 +94,12 @@ impl Loads {
         ringwood: &impl Target,
         rival: &impl Target,
     ) -> Result<Vec<Round>, Failure> {
-        let warmup = Self {
-            duration: JIT_WARMUP,
-            ..self.clone()
-        };
+        let warmup = Self { duration: JIT_WARMUP, ..self.clone() };
         warmup.load(rival, self.window).await?;
         let mut rounds: Vec<Round> = Vec::new();
         let mut before = self.floor().await?;
-        let counted = |rounds: &[Round]| {
-            rounds
-                .iter()
-                .filter(|round| round.exclusion.is_none())
-                .count()
-        };
+        let counted =
+            |rounds: &[Round]| rounds.iter().filter(|round| round.exclusion.is_none()).count();
         while counted(&rounds) < self.round_count && rounds.len() < 2 * self.round_count {
             let first = self.measurement(ringwood).await?;
             let between = self.measurement(rival).await?;
@@ -122,15 +115,10 @@ impl Loads {
 
     /// Measures the floor on another thread, so that the clients keep sending their heartbeats.
     async fn floor(&self) -> Result<f64, Failure> {
-        let options = FloorOptions {
-            round_count: 5,
-            sample_count: 300,
-            ..FloorOptions::new(&self.dir)
-        };
+        let options =
+            FloorOptions { round_count: 5, sample_count: 300, ..FloorOptions::new(&self.dir) };
         let measured = spawn_blocking(move || floor::measure(&options)).await;
-        Ok(micros(
-            measured.expect("the blocking task does not panic")?.floor,
-        ))
+        Ok(micros(measured.expect("the blocking task does not panic")?.floor))
     }
 
     async fn measurement(&self, target: &impl Target) -> Result<Measurement, Failure> {
@@ -182,36 +170,23 @@ impl Loads {
 impl Round {
     fn new(floor_us: [f64; 2], ringwood: [Measurement; 2], rival: Measurement) -> Self {
         let [before, after] = floor_us;
-        let failed = rival.failed
-            + ringwood
-                .iter()
-                .map(|measurement| measurement.failed)
-                .sum::<u64>();
+        let failed =
+            rival.failed + ringwood.iter().map(|measurement| measurement.failed).sum::<u64>();
         let [p50_before, p50_after] = ringwood.each_ref().map(|measurement| measurement.p50_us);
-        let [rate_before, rate_after] = ringwood
-            .each_ref()
-            .map(|measurement| measurement.appends_per_s);
+        let [rate_before, rate_after] =
+            ringwood.each_ref().map(|measurement| measurement.appends_per_s);
         let exclusion = if drift(before, after) > FLOOR_DRIFT_MAX {
             Some(format!("the floor moved from {before:.0} to {after:.0} us"))
         } else if failed > 0 {
             Some(format!("{failed} appends were not acknowledged"))
         } else if drift(p50_before, p50_after) > RINGWOOD_DRIFT_MAX {
-            Some(format!(
-                "ringwood's p50 moved from {p50_before:.0} to {p50_after:.0} us"
-            ))
+            Some(format!("ringwood's p50 moved from {p50_before:.0} to {p50_after:.0} us"))
         } else if drift(rate_before, rate_after) > RINGWOOD_DRIFT_MAX {
-            Some(format!(
-                "ringwood's rate moved from {rate_before:.0} to {rate_after:.0} a second"
-            ))
+            Some(format!("ringwood's rate moved from {rate_before:.0} to {rate_after:.0} a second"))
         } else {
             None
         };
-        Self {
-            floor_us,
-            ringwood,
-            rival,
-            exclusion,
-        }
+        Self { floor_us, ringwood, rival, exclusion }
     }
 
     /// The mean of a metric over Ringwood's two measurements.
@@ -232,9 +207,7 @@ impl Round {
             rate(&self.rival),
             self.exclusion
                 .as_ref()
-                .map_or(String::new(), |exclusion| format!(
-                    "; not counted: {exclusion}"
-                ))
+                .map_or(String::new(), |exclusion| format!("; not counted: {exclusion}"))
         )
     }
 }
@@ -254,23 +227,14 @@ pub(crate) mod tests {
     pub(crate) fn measurement(p50_us: u64, appends_per_s: f64) -> Measurement {
         let mut latencies = Latencies::default();
         (0..appends_per_s as u64).for_each(|_| latencies.record(Nanos(p50_us * 1_000)));
-        Measurement {
-            p50_us: p50_us as f64,
-            appends_per_s,
-            failed: 0,
-            client_busy: 0.5,
-            latencies,
-        }
+        Measurement { p50_us: p50_us as f64, appends_per_s, failed: 0, client_busy: 0.5, latencies }
     }
 
     #[test]
     fn rounds_with_drift_or_failed_appends_are_excluded() {
         let ringwood = || [measurement(100, 60.0), measurement(150, 40.0)];
         let round = |floor_us, failed| {
-            let rival = Measurement {
-                failed,
-                ..measurement(2, 1.0)
-            };
+            let rival = Measurement { failed, ..measurement(2, 1.0) };
             Round::new(floor_us, ringwood(), rival).exclusion
         };
         assert_eq!(round([400.0, 500.0], 0), None);
@@ -286,10 +250,7 @@ pub(crate) mod tests {
             let round = Round::new([400.0; 2], ringwood, measurement(2, 1.0));
             round.exclusion.expect("Ringwood's results drifted")
         };
-        assert_eq!(
-            disturbed(measurement(151, 60.0)),
-            "ringwood's p50 moved from 100 to 151 us"
-        );
+        assert_eq!(disturbed(measurement(151, 60.0)), "ringwood's p50 moved from 100 to 151 us");
         assert_eq!(
             disturbed(measurement(100, 91.0)),
             "ringwood's rate moved from 60 to 91 a second"

@@ -60,11 +60,9 @@ impl Servers {
             return Err(Failure::PortInUse(port));
         }
         // The path must be absolute, because the servers run with it as their working directory.
-        let home = dir.canonicalize().and_then(|dir| {
-            tempfile::Builder::new()
-                .prefix("ringwood-compare-")
-                .tempdir_in(dir)
-        });
+        let home = dir
+            .canonicalize()
+            .and_then(|dir| tempfile::Builder::new().prefix("ringwood-compare-").tempdir_in(dir));
         Ok(Self {
             running: Vec::new(),
             home: home.map_err(io(format!("a directory in {}", dir.display())))?,
@@ -100,11 +98,7 @@ impl Servers {
             .process_group(0)
             .spawn()
             .map_err(io(format!("starting {name}")))?;
-        self.running.push(Running {
-            name: name.to_owned(),
-            child,
-            log,
-        });
+        self.running.push(Running { name: name.to_owned(), child, log });
         Ok(())
     }
 
@@ -155,9 +149,7 @@ impl Drop for Running {
 /// the parent-death signal fires when the spawning thread exits.
 pub(crate) fn command(program: &Path) -> Result<Command, Failure> {
     let mut command = Command::new(std::env::current_exe().map_err(io("finding this program"))?);
-    command
-        .args([PARENT_FLAG, &std::process::id().to_string()])
-        .arg(program);
+    command.args([PARENT_FLAG, &std::process::id().to_string()]).arg(program);
     Ok(command)
 }
 

@@ -8,11 +8,8 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_ringwood-compare");
 
 #[test]
 fn a_system_that_is_not_installed_is_left_out_with_a_hint() {
-    let output = Command::new(PROGRAM)
-        .args(["nats", "etcd"])
-        .env("PATH", "/nowhere")
-        .output()
-        .unwrap();
+    let output =
+        Command::new(PROGRAM).args(["nats", "etcd"]).env("PATH", "/nowhere").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(5), "{text}");
     for line in [
@@ -21,10 +18,7 @@ fn a_system_that_is_not_installed_is_left_out_with_a_hint() {
         "etcd was left out: etcd is not installed",
         "  fix: apt-get install etcd-server",
     ] {
-        assert!(
-            text.lines().any(|other| other == line),
-            "{line} is not in\n{text}"
-        );
+        assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
     }
 }
 

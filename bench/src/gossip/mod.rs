@@ -88,9 +88,7 @@ struct Stalls {
 /// If the sockets cannot be opened.
 pub fn run(plan: Plan, progress: impl Fn(&str)) -> io::Result<Report> {
     let environment = Environment::look();
-    let sockets = (!plan.virtual_time)
-        .then(|| Loopback::bind(plan.members))
-        .transpose()?;
+    let sockets = (!plan.virtual_time).then(|| Loopback::bind(plan.members)).transpose()?;
     let members = plan.members.min(UNSHARED_COUNT_MAX);
     // Join runs first: later, the allocator would reuse freed memory and hide the growth.
     progress("joining");
@@ -131,12 +129,9 @@ fn join(members: usize, seed: u64) -> Join {
     let before = resident_bytes();
     let mut cluster = Cluster::new(VirtualNetwork::new(seed), members, seed);
     (0..members).for_each(|member| cluster.start(member));
-    let time = cluster.run_until(TIMEOUT, |all| {
-        all.running().all(|it| it.active_count() == members)
-    });
-    let growth = resident_bytes()
-        .zip(before)
-        .map(|(after, before)| after.saturating_sub(before));
+    let time =
+        cluster.run_until(TIMEOUT, |all| all.running().all(|it| it.active_count() == members));
+    let growth = resident_bytes().zip(before).map(|(after, before)| after.saturating_sub(before));
     Join {
         members,
         complete_ms: time.map(millis),
@@ -211,12 +206,7 @@ pub fn detect(mut cluster: impl Members, plan: Plan) -> Detection {
         idle_packets_per_period: rate(idle.packets, PERIOD),
         idle_bytes_per_s: rate(idle.bytes, SECOND),
         crash_known_ms: (survivor_count..plan.members).map(crash).collect(),
-        false_deaths: cluster
-            .totals()
-            .deaths
-            .range(..survivor_count)
-            .map(|(_, count)| count)
-            .sum(),
+        false_deaths: cluster.totals().deaths.range(..survivor_count).map(|(_, count)| count).sum(),
     }
 }
 
@@ -235,39 +225,18 @@ fn stall(members: usize, seed: u64, has_lifeguard: bool) -> u64 {
     }
     // Long enough for an unconfirmed suspicion from the end of a stall to expire.
     cluster.run(Nanos::from_millis(25_000));
-    cluster
-        .totals
-        .deaths
-        .range(..healthy_count)
-        .map(|(_, count)| count)
-        .sum()
+    cluster.totals.deaths.range(..healthy_count).map(|(_, count)| count).sum()
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            plan,
-            detection,
-            join,
-            stalls,
-            ..
-        } = self;
+        let Self { plan, detection, join, stalls, .. } = self;
         let time = |ms: &Option<u64>| {
-            ms.map_or("over a minute".into(), |ms| {
-                format!("{:.2} s", ms as f64 / 1e3)
-            })
+            ms.map_or("over a minute".into(), |ms| format!("{:.2} s", ms as f64 / 1e3))
         };
-        let network = if plan.virtual_time {
-            "in virtual time"
-        } else {
-            "on UDP sockets"
-        };
+        let network = if plan.virtual_time { "in virtual time" } else { "on UDP sockets" };
         let crashes: Vec<_> = detection.crash_known_ms.iter().map(time).collect();
-        writeln!(
-            f,
-            "{} members {network}, period {} ms",
-            plan.members, self.period_ms
-        )?;
+        writeln!(f, "{} members {network}, period {} ms", plan.members, self.period_ms)?;
         writeln!(
             f,
             "  idle, per member     {:.2} packets per period, {:.0} B/s",
@@ -285,10 +254,7 @@ impl fmt::Display for Report {
             "  10 % stalled         {} false deaths, {} without Lifeguard",
             stalls.false_deaths, stalls.false_deaths_without_lifeguard
         )?;
-        self.environment
-            .cautions()
-            .iter()
-            .try_for_each(|it| writeln!(f, "caution: {it}"))
+        self.environment.cautions().iter().try_for_each(|it| writeln!(f, "caution: {it}"))
     }
 }
 
@@ -302,9 +268,7 @@ mod tests {
         (0..10).for_each(|member| cluster.start(member));
         assert!(
             cluster
-                .run_until(TIMEOUT, |all| all
-                    .running()
-                    .all(|it| it.active_count() == 10))
+                .run_until(TIMEOUT, |all| all.running().all(|it| it.active_count() == 10))
                 .is_some()
         );
     }

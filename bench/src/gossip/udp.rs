@@ -35,11 +35,7 @@ impl Loopback {
             Ok(socket)
         };
         let sockets = (0..count as u64).map(bind).collect::<io::Result<_>>()?;
-        Ok(Self {
-            sockets,
-            epoll,
-            ready: Vec::with_capacity(count),
-        })
+        Ok(Self { sockets, epoll, ready: Vec::with_capacity(count) })
     }
 }
 
@@ -49,9 +45,7 @@ impl Network for Loopback {
     }
 
     fn address(&self, member: usize) -> SocketAddr {
-        self.sockets[member]
-            .local_addr()
-            .expect("the socket is bound")
+        self.sockets[member].local_addr().expect("the socket is bound")
     }
 
     fn send(&mut self, datagram: Datagram) {
@@ -64,21 +58,11 @@ impl Network for Loopback {
             while let Some(event) = self.ready.pop() {
                 let member = event.data.u64() as usize;
                 if let Ok((size, remote)) = self.sockets[member].recv_from(&mut buffer) {
-                    return Some(Datagram {
-                        member,
-                        remote,
-                        bytes: buffer[..size].to_vec(),
-                    });
+                    return Some(Datagram { member, remote, bytes: buffer[..size].to_vec() });
                 }
             }
-            let timeout = Duration::from_nanos(deadline.since(clock::now()).0)
-                .try_into()
-                .ok();
-            if epoll::wait(
-                &self.epoll,
-                spare_capacity(&mut self.ready),
-                timeout.as_ref(),
-            ) == Ok(0)
+            let timeout = Duration::from_nanos(deadline.since(clock::now()).0).try_into().ok();
+            if epoll::wait(&self.epoll, spare_capacity(&mut self.ready), timeout.as_ref()) == Ok(0)
             {
                 return None;
             }

@@ -107,12 +107,7 @@ impl Display for Bars {
         let longest_us = self.bars.iter().map(Bar::us).fold(0.0, f64::max);
         writeln!(f, "<figure class=\"bars\">")?;
         write!(f, "<figcaption>Time spent in:")?;
-        for spent_on in [
-            SpentOn::Wire,
-            SpentOn::Disk,
-            SpentOn::Program,
-            SpentOn::Other,
-        ] {
+        for spent_on in [SpentOn::Wire, SpentOn::Disk, SpentOn::Program, SpentOn::Other] {
             let word = spent_on.word();
             write!(f, " <span class=\"key {word}\">{word}</span>")?;
         }

@@ -56,17 +56,11 @@ fn a_browser_draws_every_plot_and_fetches_nothing() {
     let plot_count = page.matches("<figure class=\"plot\">").count();
 
     let Output { stdout, stderr, .. } = browse(name, &page);
-    let (drawn, console) = (
-        String::from_utf8_lossy(&stdout),
-        String::from_utf8_lossy(&stderr),
-    );
+    let (drawn, console) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
     assert!(!console.contains("CONSOLE"), "{console}");
     assert_eq!(drawn.matches("<canvas").count(), plot_count, "{console}");
     assert!(!drawn.contains("<img"), "a name became an element");
-    assert!(
-        !drawn.contains("<details open"),
-        "the script did not collapse the tables"
-    );
+    assert!(!drawn.contains("<details open"), "the script did not collapse the tables");
     server.set_nonblocking(true).unwrap();
     let request = server.accept().map_err(|error| error.kind());
     assert_eq!(request.map(|(_, from)| from), Err(ErrorKind::WouldBlock));

@@ -33,21 +33,9 @@ pub(super) fn write_floor_comparison(
         let append = load.median_run().split();
         let append = append.map(|split| Bar::of_append(&load.label(), &split));
         let bars = append.into_iter().chain([Bar::of_floor(floor)]);
-        let bars = Bars {
-            scale: Scale::Absolute,
-            bars: bars.collect(),
-        };
+        let bars = Bars { scale: Scale::Absolute, bars: bars.collect() };
         write!(f, "{bars}")?;
-        let head = [
-            "pair",
-            "floor",
-            "p50",
-            "ratio",
-            "floor p99",
-            "p99",
-            "ratio",
-            "verdict",
-        ];
+        let head = ["pair", "floor", "p50", "ratio", "floor p99", "p99", "ratio", "verdict"];
         let row = |(at, paired): (usize, &RunWithFloor<'_>)| Row {
             name: (at + 1).to_string(),
             cells: vec![
@@ -87,22 +75,12 @@ pub(super) fn write_latencies(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) ->
     )?;
     let head = ["load", "acked/s"].into_iter().chain(Summary::HEADINGS);
     let rows = loads.iter().flat_map(|load| {
-        let RunWithFloor {
-            run,
-            hiccups,
-            append_to_reader,
-            delivery,
-            estimates,
-            ..
-        } = load.median_run();
+        let RunWithFloor { run, hiccups, append_to_reader, delivery, estimates, .. } =
+            load.median_run();
         let row = |name: &str, rate, (key, plain), verdict| Row {
             name: name.into(),
             cells: once(rate)
-                .chain(
-                    estimated(estimates, key, plain)
-                        .figures()
-                        .map(Cell::latency),
-                )
+                .chain(estimated(estimates, key, plain).figures().map(Cell::latency))
                 .chain([Cell::Verdict(verdict)])
                 .collect(),
         };
@@ -164,18 +142,8 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
         points.iter().map(|it| Some(at(it)?.us)).collect()
     };
     let of_loads = loads.iter().enumerate().flat_map(|(colour, load)| {
-        let RunWithFloor {
-            run,
-            hiccups,
-            delivery,
-            ..
-        } = load.median_run();
-        let curve = |name, known, style| Curve {
-            name,
-            us: at_points(known),
-            style,
-            colour,
-        };
+        let RunWithFloor { run, hiccups, delivery, .. } = load.median_run();
+        let curve = |name, known, style| Curve { name, us: at_points(known), style, colour };
         let name = format!("hiccups during {}", load.name);
         let delivered = format!("{}, delivery", load.label());
         once(curve(load.label(), &run.distribution, LineStyle::Line))
@@ -215,9 +183,7 @@ pub(super) fn write_time(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt:
     plots.iter().try_for_each(|plot| write!(f, "{plot}"))?;
     writeln!(f, "</div>")?;
     let tables = plots.iter().map(Plot::table);
-    tables
-        .into_iter()
-        .try_for_each(|table| write!(f, "{table}"))
+    tables.into_iter().try_for_each(|table| write!(f, "{table}"))
 }
 
 fn over_time(load: &Load<'_>) -> Plot {
@@ -237,9 +203,7 @@ fn over_time(load: &Load<'_>) -> Plot {
     });
     let hiccups = load.median_run().hiccups.map(|hiccups| Curve {
         name: "longest hiccup".into(),
-        us: (0..intervals.len())
-            .map(|at| *hiccups.interval_max_us.get(at)?)
-            .collect(),
+        us: (0..intervals.len()).map(|at| *hiccups.interval_max_us.get(at)?).collect(),
         style: LineStyle::Dotted,
         colour: 3,
     });
@@ -270,11 +234,7 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
         cells: (splits.iter())
             .map(|split| {
                 let us = split.us_of(&name);
-                Cell::Text(format!(
-                    "{} ({:.0} %)",
-                    rounding::figure(us),
-                    split.percent(us)
-                ))
+                Cell::Text(format!("{} ({:.0} %)", rounding::figure(us), split.percent(us)))
             })
             .collect(),
         name,

@@ -41,16 +41,10 @@ impl Display for Html<'_> {
         let loads = self.0.loads();
         let environments = origin::environments(self.0);
         let title = environments.first().map_or("Ringwood".into(), |first| {
-            format!(
-                "Ringwood {} on {} x {}",
-                first.version, first.cores, first.cpu
-            )
+            format!("Ringwood {} on {} x {}", first.version, first.cores, first.cpu)
         });
-        let (title, style, script) = (
-            Text(title),
-            include_str!("style.css"),
-            include_str!("plots.js"),
-        );
+        let (title, style, script) =
+            (Text(title), include_str!("style.css"), include_str!("plots.js"));
         writeln!(
             f,
             "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -65,14 +59,10 @@ impl Display for Html<'_> {
         self.write_headlines(f)?;
         loads::write_floor_comparison(f, &loads)?;
         loads::write_latencies(f, &loads)?;
-        self.0
-            .sweeps()
-            .try_for_each(|(sweep, all)| write_sweep(f, sweep, all))?;
+        self.0.sweeps().try_for_each(|(sweep, all)| write_sweep(f, sweep, all))?;
         loads::write_time(f, &loads)?;
         loads::write_breakdowns(f, &loads)?;
-        self.0
-            .comparisons()
-            .try_for_each(|comparison| rivals::write_rivals(f, comparison))?;
+        self.0.comparisons().try_for_each(|comparison| rivals::write_rivals(f, comparison))?;
         origin::write_environment(f, self.0, &environments)?;
         writeln!(
             f,
@@ -92,10 +82,7 @@ impl Html<'_> {
             };
             let (what, figure) = (Text(&headline.what), Text(&headline.figure));
             let detail = Text(&headline.detail);
-            writeln!(
-                f,
-                "<div{class}><dt>{what}</dt><dd><b>{figure}</b> {detail}</dd></div>"
-            )?;
+            writeln!(f, "<div{class}><dt>{what}</dt><dd><b>{figure}</b> {detail}</dd></div>")?;
         }
         writeln!(f, "</dl>")
     }
@@ -121,17 +108,13 @@ fn write_sweep(
         curves: vec![
             curve("p50", LineStyle::Line, 0, |run| run.response.p50_us),
             curve("p99", LineStyle::Line, 2, |run| run.response.p99_us),
-            curve("invalid p50", LineStyle::Dots, 0, |run| {
-                run.invalid.as_ref().and(run.p50_us)
-            }),
+            curve("invalid p50", LineStyle::Dots, 0, |run| run.invalid.as_ref().and(run.p50_us)),
             curve("invalid p99", LineStyle::Dots, 0, |run| {
                 run.invalid.as_ref().and(run.response.p99_us)
             }),
             Curve {
                 name: "longest hiccup".into(),
-                us: (0..runs.len())
-                    .map(|at| Some(hiccups.get(at)?.summary.max_us))
-                    .collect(),
+                us: (0..runs.len()).map(|at| Some(hiccups.get(at)?.summary.max_us)).collect(),
                 style: LineStyle::Dotted,
                 colour: 2,
             },
@@ -140,17 +123,12 @@ fn write_sweep(
         range_us: None,
     };
     if let Some(first) = all.delivery.first() {
-        plot.curves
-            .extend([(Share::P50, 0), (Share::P99, 2)].map(|(share, colour)| {
-                Curve {
-                    name: format!("{share} of delivery to {}", first.audience()),
-                    us: (0..runs.len())
-                        .map(|at| all.delivery.get(at)?.summary.at(share))
-                        .collect(),
-                    style: LineStyle::Dashes,
-                    colour,
-                }
-            }));
+        plot.curves.extend([(Share::P50, 0), (Share::P99, 2)].map(|(share, colour)| Curve {
+            name: format!("{share} of delivery to {}", first.audience()),
+            us: (0..runs.len()).map(|at| all.delivery.get(at)?.summary.at(share)).collect(),
+            style: LineStyle::Dashes,
+            colour,
+        }));
     }
     let row = |line: crate::runs::RunLine| Row {
         name: line.name,

@@ -27,24 +27,14 @@ pub(super) fn write_environment(
 ) -> fmt::Result {
     let table = Table::new(
         "Machines",
-        [
-            "at",
-            "kernel",
-            "CPU",
-            "memory",
-            "load average before",
-            "ringwood",
-        ],
+        ["at", "kernel", "CPU", "memory", "load average before", "ringwood"],
         environments.iter().map(|environment| row_of(environment)),
     );
     writeln!(f, "<h2>Environment and commands</h2>\n{table}")?;
     if let Some(floor) = findings.floors().next() {
         write!(f, "{}", parts_of(floor))?;
         let (dir, method, waiting) = (Text(&floor.dir), Text(&floor.method), Text(&floor.waiting));
-        writeln!(
-            f,
-            "<ul><li>disk of {dir}: {method}</li><li>waiting: {waiting}</li></ul>"
-        )?;
+        writeln!(f, "<ul><li>disk of {dir}: {method}</li><li>waiting: {waiting}</li></ul>")?;
     }
     writeln!(f, "<dl class=\"commands\">")?;
     for (name, command) in findings.commands() {

@@ -72,9 +72,7 @@ impl Plot {
     pub(super) fn table(&self) -> Collapsible {
         let row = |(at, point): (usize, &f64)| Row {
             name: point.to_string(),
-            cells: (self.curves.iter())
-                .map(|curve| Cell::Figure(curve.us[at]))
-                .collect(),
+            cells: (self.curves.iter()).map(|curve| Cell::Figure(curve.us[at])).collect(),
         };
         let names = self.curves.iter().map(|curve| &*curve.name);
         let head = [self.x_axis.head()].into_iter().chain(names);
@@ -96,14 +94,8 @@ impl Plot {
 impl Display for Plot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (caption, data) = (Text(&self.caption), Data(self));
-        writeln!(
-            f,
-            "<figure class=\"plot\"><figcaption>{caption}</figcaption>"
-        )?;
-        writeln!(
-            f,
-            "<script type=\"application/json\">{data}</script></figure>"
-        )
+        writeln!(f, "<figure class=\"plot\"><figcaption>{caption}</figcaption>")?;
+        writeln!(f, "<script type=\"application/json\">{data}</script></figure>")
     }
 }
 

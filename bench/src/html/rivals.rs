@@ -11,12 +11,9 @@ use crate::comparison::{Comparison, Rival, RivalRow};
 pub(super) fn write_rivals(f: &mut fmt::Formatter<'_>, comparison: &Comparison) -> fmt::Result {
     let rivals = &comparison.comparisons;
     let scale = Scale::of(rivals.iter().flat_map(|rival| &rival.rows));
-    let rows = rivals
-        .iter()
-        .flat_map(|rival| rival.rows.iter().map(|row| row_of(rival, row, scale)));
-    let head = [
-        "system", "load", "unit", "theirs", "ringwood", "ratio", "range", "",
-    ];
+    let rows =
+        rivals.iter().flat_map(|rival| rival.rows.iter().map(|row| row_of(rival, row, scale)));
+    let head = ["system", "load", "unit", "theirs", "ringwood", "ratio", "range", ""];
     let caption = format!(
         "{} B records on the same machine, in alternating runs; a ratio above 1 favours Ringwood",
         comparison.record_bytes
@@ -63,11 +60,7 @@ fn write_facts(f: &mut fmt::Formatter<'_>, rival: &Rival) -> fmt::Result {
     };
     let (system, version) = (Text(&rival.system), Text(&rival.version));
     let (durability, settings) = (Text(durability), Text(&rival.settings));
-    write!(
-        f,
-        "<li>{system} {version}: {durability}; {settings}; {} rounds",
-        rival.rounds.len()
-    )?;
+    write!(f, "<li>{system} {version}: {durability}; {settings}; {} rounds", rival.rounds.len())?;
     let rounds = rival.rounds.iter().enumerate();
     for (at, doubt) in rounds.filter_map(|(at, round)| Some((at, round.doubt.as_ref()?))) {
         write!(f, "<br>round {} excluded: {}", at + 1, Text(doubt))?;
@@ -86,15 +79,11 @@ impl Scale {
     fn of<'a>(rows: impl Iterator<Item = &'a RivalRow>) -> Self {
         let ratios = rows.flat_map(|row| [row.ratio, row.ratio_min, row.ratio_max]);
         let places = ratios.flatten().filter_map(place);
-        let (from, to) = places.fold((0.0, 0.0), |(from, to): (f64, f64), place| {
-            (from.min(place), to.max(place))
-        });
+        let (from, to) = places
+            .fold((0.0, 0.0), |(from, to): (f64, f64), place| (from.min(place), to.max(place)));
         // Leave room for the marker's radius at either end.
         let margin = ((to - from) * 0.05).max(0.05);
-        Self {
-            from: from - margin,
-            to: to + margin,
-        }
+        Self { from: from - margin, to: to + margin }
     }
 
     fn percent(self, ratio: f64) -> Option<f64> {

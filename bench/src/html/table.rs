@@ -59,10 +59,7 @@ impl Display for Table {
         write!(f, "<thead><tr>")?;
         for (at, head) in self.head.iter().enumerate() {
             // Align the heading of a text column like its cells.
-            let below = self
-                .rows
-                .first()
-                .and_then(|row| row.cells.get(at.wrapping_sub(1)));
+            let below = self.rows.first().and_then(|row| row.cells.get(at.wrapping_sub(1)));
             let class = match below {
                 Some(Cell::Text(_) | Cell::Verdict(_)) => " class=\"words\"",
                 _ => "",

@@ -35,11 +35,7 @@ fn elements(page: &str) -> Vec<Element<'_>> {
         if !["meta", "br"].contains(&name) {
             open.push(name);
         }
-        elements.push(Element {
-            name,
-            attributes,
-            text,
-        });
+        elements.push(Element { name, attributes, text });
     }
     assert_eq!(open, [""; 0]);
     elements
@@ -50,8 +46,7 @@ fn plots(elements: &[Element<'_>]) -> Vec<Value> {
     let data = elements.iter().filter(|element| {
         (element.name, element.attributes) == ("script", "type=\"application/json\"")
     });
-    data.map(|data| serde_json::from_str(data.text).unwrap())
-        .collect()
+    data.map(|data| serde_json::from_str(data.text).unwrap()).collect()
 }
 
 #[test]
@@ -59,11 +54,8 @@ fn the_page_has_every_section_and_no_external_resources() {
     let page = Html(&sample("log-0")).to_string();
     let elements = elements(&page);
     let count = |name| elements.iter().filter(|one| one.name == name).count();
-    let headings: Vec<_> = page
-        .split("<h2>")
-        .skip(1)
-        .map(|part| part.split("</h2>").next().unwrap())
-        .collect();
+    let headings: Vec<_> =
+        page.split("<h2>").skip(1).map(|part| part.split("</h2>").next().unwrap()).collect();
     assert_eq!(
         headings,
         [
@@ -93,10 +85,7 @@ fn the_page_has_every_section_and_no_external_resources() {
     // One script per plot, plus uPlot and `plots.js`.
     assert_eq!(count("script"), plots.len() + 2);
     assert_eq!(count("link") + count("img") + count("iframe"), 0);
-    for Element {
-        attributes, text, ..
-    } in &elements
-    {
+    for Element { attributes, text, .. } in &elements {
         for fetches in ["src=", "href=", "url(", "@import", "import("] {
             assert!(!attributes.contains(fetches), "{attributes}");
             assert!(!text.contains(fetches), "{fetches} in a script or style");
@@ -122,10 +111,7 @@ fn markup_in_names_is_escaped() {
 
 #[test]
 fn a_saved_run_with_subscribers_is_a_load_of_its_own_and_shows_delivery() {
-    let (run, mut findings) = (
-        crate::delivery::tests::subscribed(7, 0),
-        Findings::default(),
-    );
+    let (run, mut findings) = (crate::delivery::tests::subscribed(7, 0), Findings::default());
     findings.add(Document::Run(run.document.clone().into()));
     let sweep = run.clone().map(|it| Sweep::new(vec![it]));
     for saved in [serde_json::to_string(&run), serde_json::to_string(&sweep)] {

@@ -124,19 +124,12 @@ impl Builder {
     /// No record may be pushed afterwards.
     pub(super) fn compress(self, compression: Compression) -> Self {
         let records = compression.apply(&self.records);
-        Self {
-            records: records.expect("compression into memory succeeds"),
-            compression,
-            ..self
-        }
+        Self { records: records.expect("compression into memory succeeds"), compression, ..self }
     }
 
     /// Appends the batch to `out`, and advances the sequence.
     pub(super) fn write(&self, sequence: &mut Sequence, out: &mut Vec<u8>) {
-        let (start, time) = (
-            out.len(),
-            SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
-        );
+        let (start, time) = (out.len(), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
         out.put_i64(0);
         out.put_u32((self.size() - LENGTH_END) as u32);
         out.put_i32(-1);
@@ -245,16 +238,9 @@ mod tests {
             values.iter().for_each(|value| builder.push(value));
             let compression = [Compression::None, Compression::Snappy][below(2)];
             let builder = builder.compress(compression);
-            let mut sequence = Sequence {
-                producer: 1,
-                epoch: 0,
-                next: i32::MAX,
-            };
+            let mut sequence = Sequence { producer: 1, epoch: 0, next: i32::MAX };
             builder.write(&mut sequence, &mut bytes);
-            assert_eq!(
-                (bytes.len(), sequence.next),
-                (builder.size(), values.len() as i32 - 1)
-            );
+            assert_eq!((bytes.len(), sequence.next), (builder.size(), values.len() as i32 - 1));
 
             let from = below(values.len());
             let mut next = from as u64;

@@ -82,10 +82,7 @@ impl Cluster {
     /// The same brokers, with these partitions under load.
     #[must_use]
     pub fn with(&self, partitions: Vec<Partition>) -> Self {
-        Self {
-            partitions: partitions.into(),
-            ..self.clone()
-        }
+        Self { partitions: partitions.into(), ..self.clone() }
     }
 
     /// Waits until all partitions have a leader. With `creates`, missing topics are created first.
@@ -181,9 +178,7 @@ impl Cluster {
             let name = format!("partition {} of topic {}", partition.index, partition.topic);
             let missing = || io::Error::new(io::ErrorKind::NotFound, format!("there is no {name}"));
             let address = brokers.get(&leaders.get(partition).ok_or_else(missing)?.0);
-            address
-                .cloned()
-                .ok_or_else(|| io::Error::other(format!("{name} has no leader")))
+            address.cloned().ok_or_else(|| io::Error::other(format!("{name} has no leader")))
         };
         self.partitions.iter().map(leader).collect()
     }
@@ -191,9 +186,7 @@ impl Cluster {
     async fn metadata(&self, stream: &mut Stream) -> io::Result<Metadata> {
         let (mut request, topics) = (wire::request(METADATA), self.topics());
         request.put_u32(topics.len() as u32);
-        topics
-            .keys()
-            .for_each(|topic| put_string(&mut request, topic));
+        topics.keys().for_each(|topic| put_string(&mut request, topic));
         // No automatic creation.
         request.put_u8(0);
         let reply = &mut wire::call(stream, request).await?;
@@ -274,9 +267,9 @@ impl Cluster {
             (topic, TOPIC_AUTHORIZATION_FAILED, _) => {
                 Err(denied(format!("the user may not create topic {topic}")))
             }
-            (topic, _, cause) => Err(io::Error::other(format!(
-                "cannot create topic {topic}: {cause}"
-            ))),
+            (topic, _, cause) => {
+                Err(io::Error::other(format!("cannot create topic {topic}: {cause}")))
+            }
         });
         results.map(drop)
     }

@@ -72,11 +72,7 @@ impl Prepared {
             }
             batches.push(Arc::new(batch.compress(shape.compression)));
         }
-        Ok(Self {
-            shape,
-            batches,
-            values_size,
-        })
+        Ok(Self { shape, batches, values_size })
     }
 
     pub(super) fn record_count(&self) -> u64 {
@@ -86,30 +82,21 @@ impl Prepared {
     /// The plan with batches in place of records.
     pub(super) fn plan(&self, plan: &Plan) -> Plan {
         let mode = match plan.mode {
-            Mode::Open {
-                rate_per_s,
-                arrivals,
-            } => Mode::Open {
+            Mode::Open { rate_per_s, arrivals } => Mode::Open {
                 rate_per_s: rate_per_s.div_ceil(self.record_count()),
                 arrivals: match arrivals {
-                    Arrivals::Bursts { size } => Arrivals::Bursts {
-                        size: size.div_ceil(self.record_count()),
-                    },
+                    Arrivals::Bursts { size } => {
+                        Arrivals::Bursts { size: size.div_ceil(self.record_count()) }
+                    }
                     other => other,
                 },
             },
-            Mode::Closed {
-                concurrency,
-                burst_size,
-            } => Mode::Closed {
+            Mode::Closed { concurrency, burst_size } => Mode::Closed {
                 concurrency: concurrency.div_ceil(self.shape.record_count),
                 burst_size: burst_size.div_ceil(self.shape.record_count),
             },
         };
-        Plan {
-            mode,
-            ..plan.clone()
-        }
+        Plan { mode, ..plan.clone() }
     }
 
     /// Turns counts of batches into counts of records. The histograms keep one sample per batch.

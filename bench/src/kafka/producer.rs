@@ -96,13 +96,7 @@ impl Future for Pending {
 impl Producer {
     pub(super) fn new(cluster: Cluster) -> Self {
         Self {
-            queues: Mutex::new(
-                cluster
-                    .partitions()
-                    .iter()
-                    .map(|_| VecDeque::new())
-                    .collect(),
-            ),
+            queues: Mutex::new(cluster.partitions().iter().map(|_| VecDeque::new()).collect()),
             cluster,
             room: Semaphore::new(QUEUE_SIZE),
             offered: Notify::new(),
@@ -127,10 +121,7 @@ impl Producer {
         let cost = record.len() + RECORD_OVERHEAD;
         self.take_room(cost).await;
         let queue = &mut self.queues()[partition];
-        if queue
-            .back()
-            .is_none_or(|it| it.records.size() + cost > batch_size)
-        {
+        if queue.back().is_none_or(|it| it.records.size() + cost > batch_size) {
             queue.push_back(Batch::default());
             self.offered.notify_waiters();
         }
@@ -138,10 +129,7 @@ impl Producer {
         let index = batch.records.count();
         Arc::make_mut(&mut batch.records).push(&record);
         batch.cost += cost;
-        Pending {
-            batch: Arc::clone(&batch.resolver.0),
-            index,
-        }
+        Pending { batch: Arc::clone(&batch.resolver.0), index }
     }
 
     /// Offers a whole batch, whose outcome is that of its first record.
@@ -149,11 +137,7 @@ impl Producer {
         let (cost, resolver) = (records.size(), Resolver::default());
         self.take_room(cost).await;
         let batch = Arc::clone(&resolver.0);
-        self.queues()[partition].push_back(Batch {
-            records,
-            cost,
-            resolver,
-        });
+        self.queues()[partition].push_back(Batch { records, cost, resolver });
         self.offered.notify_waiters();
         Pending { batch, index: 0 }
     }
@@ -178,9 +162,7 @@ impl Producer {
         for (partition, leader) in self.cluster.leaders().await?.into_iter().enumerate() {
             by_leader.entry(leader).or_default().push(partition);
         }
-        let brokers = by_leader
-            .iter()
-            .map(|(leader, partitions)| self.serve(leader, partitions));
+        let brokers = by_leader.iter().map(|(leader, partitions)| self.serve(leader, partitions));
         try_join_all(brokers).await.map(drop)
     }
 
@@ -188,16 +170,9 @@ impl Producer {
     async fn serve(&self, leader: &str, partitions: &[usize]) -> io::Result<()> {
         let mut stream = self.cluster.connect(leader).await?;
         let (producer, epoch) = init_producer(&mut stream).await?;
-        let mut turns = VecDeque::from_iter(partitions.iter().map(|it| {
-            (
-                *it,
-                Sequence {
-                    producer,
-                    epoch,
-                    next: 0,
-                },
-            )
-        }));
+        let mut turns = VecDeque::from_iter(
+            partitions.iter().map(|it| (*it, Sequence { producer, epoch, next: 0 })),
+        );
 
         let (reader, mut writer) = tokio::io::split(stream);
         // The receiver holds one more request while it waits for the reply.
@@ -242,10 +217,7 @@ impl Producer {
             if let Some(batch) = queues[*partition].pop_front() {
                 size += batch.records.size();
                 let it = &self.cluster.partitions()[*partition];
-                by_topic
-                    .entry(&it.topic)
-                    .or_default()
-                    .push((it.index, sequence, batch));
+                by_topic.entry(&it.topic).or_default().push((it.index, sequence, batch));
             }
         }
         request.reserve(size + 1024);
@@ -301,13 +273,9 @@ fn resolve(mut reply: Reply, sent: Sent<'_>) -> io::Result<()> {
                 _ => Outcome::Unknown,
             };
             if code != 0 {
-                failure = Some(format!(
-                    "cannot produce to {topic}-{index}: Kafka error {code}"
-                ));
+                failure = Some(format!("cannot produce to {topic}-{index}: Kafka error {code}"));
             }
-            let resolver = sent
-                .get(&(topic.as_str(), index))
-                .ok_or_else(wire::malformed)?;
+            let resolver = sent.get(&(topic.as_str(), index)).ok_or_else(wire::malformed)?;
             let _ = resolver.0.outcome.set(outcome);
             Ok(())
         })

@@ -79,18 +79,8 @@ impl Reader {
         let mut led: BTreeMap<&str, BTreeMap<&str, BTreeMap<_, _>>> = BTreeMap::new();
         for (at, next) in &self.offsets {
             let (partition, told) = (&self.cluster.partitions()[*at], None);
-            let topic = led
-                .entry(&leaders[*at])
-                .or_default()
-                .entry(&partition.topic);
-            topic.or_default().insert(
-                partition.index,
-                Position {
-                    partition,
-                    next,
-                    told,
-                },
-            );
+            let topic = led.entry(&leaders[*at]).or_default().entry(&partition.topic);
+            topic.or_default().insert(partition.index, Position { partition, next, told });
         }
         let mut links = Vec::new();
         for (leader, topics) in led {
@@ -229,16 +219,9 @@ mod tests {
         let all: [(Partition, _); 3] =
             ["t-0", "t-1", "t-2"].map(|it| (it.parse().unwrap(), Cell::new(Some(0))));
         let told = None;
-        let positions = all.iter().map(|(partition, next)| {
-            (
-                partition.index,
-                Position {
-                    partition,
-                    next,
-                    told,
-                },
-            )
-        });
+        let positions = all
+            .iter()
+            .map(|(partition, next)| (partition.index, Position { partition, next, told }));
         let mut link = Link {
             stream: Box::new(tokio::io::empty()),
             from: ReadFrom::End,
@@ -247,19 +230,13 @@ mod tests {
         };
         let full_size = link.request().len();
         // Replies without records, each with an error code and a session id.
-        for (code, id, session, omitted) in [
-            (0, 0, (0, 0), 0),
-            (0, 7, (7, 1), 2),
-            (0, 7, (7, 2), 2),
-            (70, 0, (0, 0), 0),
-        ] {
+        for (code, id, session, omitted) in
+            [(0, 0, (0, 0), 0), (0, 7, (7, 1), 2), (0, 7, (7, 2), 2), (70, 0, (0, 0), 0)]
+        {
             let reply = vec![0, 0, 0, 0, 0, code, 0, 0, 0, id, 0, 0, 0, 0];
             link.on_reply(Reply(reply.into()), &drop).unwrap();
             all[1].1.update(|offset| offset.map(|it| it + 1));
-            assert_eq!(
-                (link.session, link.request().len()),
-                (session, full_size - 28 * omitted)
-            );
+            assert_eq!((link.session, link.request().len()), (session, full_size - 28 * omitted));
         }
     }
 }

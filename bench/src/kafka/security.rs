@@ -63,15 +63,10 @@ impl FromStr for Mechanism {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [
-            Self::ScramSha256,
-            Self::ScramSha512,
-            Self::Plain,
-            Self::OauthBearer,
-        ]
-        .into_iter()
-        .find(|it| it.name().eq_ignore_ascii_case(&text.replace('_', "-")))
-        .ok_or("use scram-sha-256, scram-sha-512, plain or oauthbearer")
+        [Self::ScramSha256, Self::ScramSha512, Self::Plain, Self::OauthBearer]
+            .into_iter()
+            .find(|it| it.name().eq_ignore_ascii_case(&text.replace('_', "-")))
+            .ok_or("use scram-sha-256, scram-sha-512, plain or oauthbearer")
     }
 }
 
@@ -145,13 +140,7 @@ impl Login {
             return Err(wire::malformed());
         };
         let mut salted = vec![0; hash.digest_algorithm().output_len()];
-        pbkdf2::derive(
-            key_derivation,
-            iterations,
-            &salt,
-            password.as_bytes(),
-            &mut salted,
-        );
+        pbkdf2::derive(key_derivation, iterations, &salt, password.as_bytes(), &mut salted);
         let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hash, key), text.as_bytes());
         let last = format!("c=biws,r={nonce}");
         let transcript = format!("{first},{challenge},{last}");

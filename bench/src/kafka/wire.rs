@@ -106,9 +106,7 @@ impl Reply {
     /// A negative size stands for null, which counts as empty.
     pub(super) fn take(&mut self, size: impl Into<i64>) -> io::Result<Bytes> {
         let size = usize::try_from(size.into()).unwrap_or(0);
-        (size <= self.0.len())
-            .then(|| self.0.split_to(size))
-            .ok_or_else(malformed)
+        (size <= self.0.len()).then(|| self.0.split_to(size)).ok_or_else(malformed)
     }
 
     pub(super) fn string(&mut self) -> io::Result<String> {
@@ -128,9 +126,7 @@ impl Reply {
         match self.i16()? {
             0 => Ok(()),
             TOPIC_AUTHORIZATION_FAILED => Err(denied(format!("not authorised to {action}"))),
-            code => Err(io::Error::other(format!(
-                "cannot {action}: Kafka error {code}"
-            ))),
+            code => Err(io::Error::other(format!("cannot {action}: Kafka error {code}"))),
         }
     }
 

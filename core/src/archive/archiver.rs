@@ -55,12 +55,7 @@ pub enum Offer {
     /// The same for a committed object.
     Found(Link, Nanos),
     /// Under these limits, the objects before this offset and position have expired.
-    Expired {
-        origin: u64,
-        limits: Retention,
-        start: u64,
-        position: u64,
-    },
+    Expired { origin: u64, limits: Retention, start: u64, position: u64 },
 }
 
 /// A log on its leader, and its folder in the store.
@@ -142,19 +137,13 @@ impl Tier {
     }
 
     fn is_future(&self, link: &Link) -> bool {
-        self.dates
-            .is_some_and(|it| it.is_future(link.time.saturating_mul(1000)))
+        self.dates.is_some_and(|it| it.is_future(link.time.saturating_mul(1000)))
     }
 
     /// The [`Link::time`] of the next object. Times ascend, except after one that is known to be wrong.
     fn next_time(&self) -> Option<u64> {
         let previous = self.last().filter(|it| !self.is_future(it));
-        Some(
-            self.dates?
-                .latest
-                .div_ceil(1000)
-                .max(previous.map_or(0, |it| it.time)),
-        )
+        Some(self.dates?.latest.div_ceil(1000).max(previous.map_or(0, |it| it.time)))
     }
 
     /// The size limit counts only archived bytes, which are exact.
@@ -171,10 +160,7 @@ impl Tier {
 impl Archiver {
     #[must_use]
     pub fn new(object_size: usize) -> Self {
-        Self {
-            object_size,
-            ..Self::default()
-        }
+        Self { object_size, ..Self::default() }
     }
 
     /// Whether a step has work. Call it about once a second.
@@ -229,19 +215,11 @@ impl Archiver {
     fn wants_evidence(&mut self, tier: &Tier, now: u64) -> bool {
         let limits = tier.log.tiering.local();
         self.local_limits = (self.local_limits.filter(|it| it.0 == limits)).or(Some((limits, now)));
-        let follows = |it: &Link| {
-            self.local
-                .back()
-                .is_none_or(|back| back.number + 1 == it.number)
-        };
-        let new = tier
-            .last()
-            .filter(follows)
-            .filter(|_| self.local.len() < LOCAL_COUNT_MAX);
+        let follows = |it: &Link| self.local.back().is_none_or(|back| back.number + 1 == it.number);
+        let new = tier.last().filter(follows).filter(|_| self.local.len() < LOCAL_COUNT_MAX);
         self.local.extend(new);
         let start = tier.unconfirmed.start;
-        self.local
-            .drain(..self.local.partition_point(|it| it.end <= start));
+        self.local.drain(..self.local.partition_point(|it| it.end <= start));
         !tier.unconfirmed.is_empty()
             && (self.local.front())
                 .is_none_or(|it| it.first > start || self.is_leaving(tier, it, now))
@@ -249,9 +227,7 @@ impl Archiver {
 
     /// An object waits until all its records may go, so that it is confirmed only once. New limits apply exactly.
     fn is_leaving(&self, tier: &Tier, link: &Link, now: u64) -> bool {
-        let is_exact = self
-            .local_limits
-            .is_some_and(|it| now < it.1 + EVIDENCE_TTL);
+        let is_exact = self.local_limits.is_some_and(|it| now < it.1 + EVIDENCE_TTL);
         link.end <= tier.unconfirmed.end || is_exact && link.first < tier.unconfirmed.end
     }
 
@@ -357,12 +333,7 @@ impl Archiver {
             Some(link) => (link.first, link.position),
             None => (it.head.last.end, it.head.last.next_position()),
         };
-        host.offer(Offer::Expired {
-            origin: tier.origin,
-            limits,
-            start,
-            position,
-        });
+        host.offer(Offer::Expired { origin: tier.origin, limits, start, position });
         self.oldest = oldest.map(|link| (link, limits));
         Ok(())
     }

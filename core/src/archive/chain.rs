@@ -66,12 +66,7 @@ pub async fn newest_intact<E>(
 
 impl<'a, O: Objects> Chain<'a, O> {
     pub fn new(objects: &'a O, head: Head, start: u64) -> Self {
-        Self {
-            objects,
-            head,
-            start,
-            has_salvaged: Cell::new(false),
-        }
+        Self { objects, head, start, has_salvaged: Cell::new(false) }
     }
 
     fn newest(&self) -> Vec<Link> {
@@ -83,10 +78,7 @@ impl<'a, O: Objects> Chain<'a, O> {
         if link.footer_size == 0 {
             return Err(Error::Damaged(*link));
         }
-        let bytes = self
-            .objects
-            .read(link, link.size.into()..link.stored_size())
-            .await?;
+        let bytes = self.objects.read(link, link.size.into()..link.stored_size()).await?;
         link.check_footer(&bytes).ok_or(Error::Damaged(*link))
     }
 
@@ -127,9 +119,7 @@ impl<'a, O: Objects> Chain<'a, O> {
             ..next
         };
         self.has_salvaged.set(true);
-        let found = intact
-            .into_iter()
-            .chain((gap.first < gap.end).then_some(gap));
+        let found = intact.into_iter().chain((gap.first < gap.end).then_some(gap));
         Ok(found.chain(pair.iter().take(2).copied()).collect())
     }
 

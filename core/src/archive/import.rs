@@ -108,10 +108,7 @@ pub fn closing_blocks(
         appends.push((offset, marker.append()));
     }
     let blocks = appends.iter().map(|(offset, (header, payload))| {
-        let last = Base {
-            next_offset: Offset(*offset),
-            ..Base::default()
-        };
+        let last = Base { next_offset: Offset(*offset), ..Base::default() };
         unchained_block(GroupId(0), BlockKind::Records, last, 0, (header, payload)).freeze()
     });
     blocks.collect()

@@ -31,13 +31,7 @@ impl<'a> Confirmation<'a> {
         let order = u64::MAX * u64::from(is_new);
         unasked.sort_by_key(|it| (!unhelpful.contains(it), it.0 ^ order));
         unasked.dedup();
-        Self {
-            tier,
-            is_new,
-            unasked,
-            found: vec![me],
-            expected: vec![me],
-        }
+        Self { tier, is_new, unasked, found: vec![me], expected: vec![me] }
     }
 
     /// Whether a [`Comparison`] must come first, because no other replica would notice a wrong store.

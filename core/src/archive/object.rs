@@ -68,10 +68,7 @@ impl Link {
     /// The object's name in its log's folder.
     #[must_use]
     pub fn name(&self) -> String {
-        format!(
-            "{:010}-{}-{}-{:016x}",
-            self.number, self.end, self.origin, self.id
-        )
+        format!("{:010}-{}-{}-{:016x}", self.number, self.end, self.origin, self.id)
     }
 
     /// Derives the link from the whole object, unless that is corrupt. Its time and position stay 0.
@@ -180,13 +177,7 @@ impl Builder {
     /// The first block must hold the offset `from`.
     #[must_use]
     pub fn new(from: u64, size_max: usize) -> Self {
-        Self {
-            bytes: Vec::new(),
-            pieces: Vec::new(),
-            offsets: from..from,
-            size_max,
-            last_sum: 0,
-        }
+        Self { bytes: Vec::new(), pieces: Vec::new(), offsets: from..from, size_max, last_sum: 0 }
     }
 
     /// The offset after the last record.
@@ -197,10 +188,8 @@ impl Builder {
 
     /// Makes room for a block of records and its fragments. Returns false if they belong in the next object.
     pub fn reserve(&mut self, block: &Block<'_>) -> bool {
-        let body_size = block
-            .stub()
-            .filter(|it| it.fragment_count > 0)
-            .map_or(0, |it| it.body_size);
+        let body_size =
+            block.stub().filter(|it| it.fragment_count > 0).map_or(0, |it| it.body_size);
         let size = self.bytes.len() + block.bytes().len() + body_size as usize;
         if size > self.size_max && !self.bytes.is_empty() {
             return false;
@@ -220,9 +209,7 @@ impl Builder {
         }
         assert_eq!(header.first_offset.0, self.end(), "blocks are consecutive");
         (self.offsets.end, self.last_sum) = (header.next_offset().0, header.sum);
-        let open = self
-            .pieces
-            .pop_if(|it| it.size + header.size <= FETCH_SIZE_MAX);
+        let open = self.pieces.pop_if(|it| it.size + header.size <= FETCH_SIZE_MAX);
         self.pieces.push(Piece {
             position: open.map_or(position, |it| it.position),
             size: open.map_or(0, |it| it.size) + header.size,
@@ -254,9 +241,7 @@ impl Writer {
         footer.put_u32_le(builder.pieces.len() as u32);
         for piece in &builder.pieces {
             footer.put_u32_le(piece.size);
-            footer.put_u32_le(crc32c(
-                &bytes[piece.position as usize..][..piece.size as usize],
-            ));
+            footer.put_u32_le(crc32c(&bytes[piece.position as usize..][..piece.size as usize]));
             footer.put_u64_le(piece.end);
             footer.put_u64_le(piece.index);
         }

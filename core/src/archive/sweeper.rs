@@ -76,10 +76,7 @@ impl Sweeper {
     /// Whether a step has work. Call it about once a second, and after each upload.
     pub fn is_due(&mut self, tier: &Tier, now: u64) -> bool {
         let head = tier.archived.map(|it| it.head);
-        for link in head
-            .iter()
-            .flat_map(|it| it.previous.into_iter().chain([it.last]))
-        {
+        for link in head.iter().flat_map(|it| it.previous.into_iter().chain([it.last])) {
             self.undecided.retain(|it| it.id != link.id);
             if self.next_number == Some(link.number) && self.known.len() < KNOWN_COUNT_MAX {
                 self.known.push_back(link);
@@ -94,10 +91,7 @@ impl Sweeper {
             return self.sweep(host, tier).await;
         }
         let expired = ..self.expired_count(tier);
-        let objects = self
-            .known
-            .range(expired)
-            .map(|it| (it.name(), it.stored_size()));
+        let objects = self.known.range(expired).map(|it| (it.name(), it.stored_size()));
         let mut held = self.held.unwrap_or_default();
         let names = tier.permit.select(objects, tier.start(), &mut held);
         self.delete(host, &names).await?;
@@ -177,9 +171,7 @@ impl Sweeper {
         let dead = tier.permit.select(dead, start, &mut held);
         self.delete(host, &dead).await?;
         (self.held, self.permitted_end) = (Some(held), tier.permit.end);
-        let known = links
-            .iter()
-            .take(if is_exact { KNOWN_COUNT_MAX } else { 0 });
+        let known = links.iter().take(if is_exact { KNOWN_COUNT_MAX } else { 0 });
         (self.known, self.undecided) = (known.copied().collect(), undecided);
         let last = self.known.back().copied().or(tier.last());
         self.next_number = is_exact.then_some(last.map_or(0, |it| it.number + 1));

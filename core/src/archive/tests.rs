@@ -35,9 +35,7 @@ impl Objects for Store {
     async fn read(&self, link: &Link, range: Range<u64>) -> Result<Bytes, ()> {
         self.read_count.update(|it| it + 1);
         let object = self.objects.get(&link.number);
-        Ok(object.map_or_else(Bytes::new, |it| {
-            it.slice(range.start as usize..range.end as usize)
-        }))
+        Ok(object.map_or_else(Bytes::new, |it| it.slice(range.start as usize..range.end as usize)))
     }
 
     async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<()>> {
@@ -69,14 +67,9 @@ impl Host for Store {
     }
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         self.list_count.update(|it| it + 1);
-        let names = self
-            .names
-            .iter()
-            .filter(|it| !self.deleted.borrow().contains(it));
+        let names = self.names.iter().filter(|it| !self.deleted.borrow().contains(it));
         let size = |name: &str| Some(self.objects.get(&Name::parse(name)?.number)?.len() as u64);
-        Ok(names
-            .map(|it| (it.clone(), size(it).unwrap_or(0)))
-            .collect())
+        Ok(names.map(|it| (it.clone(), size(it).unwrap_or(0))).collect())
     }
     async fn delete(&self, names: &[String]) -> Result<(), ()> {
         (!self.refuses_deletions)
@@ -112,9 +105,7 @@ fn extend(store: &mut Store, head: Option<Head>, start: u64) -> Head {
     let mut builder = Builder::new(2 * number, 1);
     builder.push(&Block::check(&block(number)).unwrap());
     let (bytes, head) =
-        writer
-            .unwrap_or_default()
-            .finish(builder, 3, 0xab, store.time.unwrap_or(9));
+        writer.unwrap_or_default().finish(builder, 3, 0xab, store.time.unwrap_or(9));
     store.objects.insert(number, bytes.into());
     store.names.push(head.last.name());
     head
@@ -157,9 +148,7 @@ fn adjacent_damaged_objects_hide_no_other_and_stop_no_upload() {
             head = Some(extend(&mut store, head, 0));
             // Some are lost while they are the newest, and some later.
             if number + 1 == lost.end + lost.start % 2 * 9 {
-                store
-                    .objects
-                    .retain(|it, _| !lost.contains(it) || it % 2 == 0);
+                store.objects.retain(|it, _| !lost.contains(it) || it % 2 == 0);
                 (store.objects.range_mut(lost.clone()))
                     .for_each(|(_, it)| *it = vec![0; it.len()].into());
             }
@@ -205,9 +194,7 @@ fn any_record_takes_at_most_four_requests_and_a_lost_object_hides_no_other() {
         let start = if lost % 2 == 0 { 0 } else { 3 };
         for count in 1..=3 * SERIES_LENGTH + 3 {
             head = Some(extend(&mut store, head, start.min(2 * count - 2)));
-            store
-                .objects
-                .retain(|it, _| *it != lost && *it >= start / 2);
+            store.objects.retain(|it, _| *it != lost && *it >= start / 2);
             let chain = Chain::new(&store, head.unwrap(), start);
             let all = finish(chain.all()).unwrap();
             assert!(all.iter().map(|it| it.number).eq(start / 2..count));
@@ -253,26 +240,9 @@ fn only_names_of_objects_are_recognised() {
     let mut rng = Rng::new(1);
     for _ in 0..1000 {
         let [number, end, origin, id] = [(); 4].map(|()| rng.below(u64::MAX) >> rng.below(64));
-        let link = Link {
-            number,
-            end,
-            origin,
-            id,
-            ..Link::default()
-        };
-        let (mut text, name) = (
-            link.name(),
-            Some(Name {
-                number,
-                end,
-                origin,
-                id,
-            }),
-        );
-        assert_eq!(
-            (Name::parse(&text), Name::parse(&format!("{text}#1"))),
-            (name, name)
-        );
+        let link = Link { number, end, origin, id, ..Link::default() };
+        let (mut text, name) = (link.name(), Some(Name { number, end, origin, id }));
+        assert_eq!((Name::parse(&text), Name::parse(&format!("{text}#1"))), (name, name));
         text.insert(
             rng.below(text.len() as u64) as usize,
             ['x', '-', '/', 'é'][rng.below(4) as usize],
@@ -288,21 +258,11 @@ fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_perio
         store.time = Some(time);
         head = Some(extend(&mut store, head, 0));
     }
-    let retention = Some(Retention {
-        bytes: None,
-        seconds: Some(100),
-    });
+    let retention = Some(Retention { bytes: None, seconds: Some(100) });
     for (now, start) in [(1050, 0), (1100, 0), (1101, 4), (1150, 4), (1151, 8)] {
         let tier = Tier {
-            log: Log {
-                retention,
-                ..Log::default()
-            }
-            .into(),
-            dates: Some(Dates {
-                is_confirmed: true,
-                ..Dates::at(now * 1000)
-            }),
+            log: Log { retention, ..Log::default() }.into(),
+            dates: Some(Dates { is_confirmed: true, ..Dates::at(now * 1000) }),
             ..tier(head.unwrap(), 0)
         };
         _ = finish(archiver.step(&store, &tier));
@@ -353,11 +313,7 @@ fn records_leave_the_disks_once_a_majority_of_each_voter_set_finds_their_object(
                 false => search.on_doubt(),
             }
         }
-        assert_eq!(
-            (count, search.has_majority()),
-            (asked_count, is_confirmed),
-            "{voters:?}"
-        );
+        assert_eq!((count, search.has_majority()), (asked_count, is_confirmed), "{voters:?}");
     }
 }
 

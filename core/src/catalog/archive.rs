@@ -73,22 +73,15 @@ impl Catalog {
 
     pub fn require_archive(&self) -> Result<&Archive, Refusal> {
         let fix = "set one with 'ringwood cluster set --archive LOCATION'";
-        let missing = || {
-            Refusal::new(
-                Check::Invalid,
-                "the cluster has no archive for tiered storage",
-                fix,
-            )
-        };
+        let missing =
+            || Refusal::new(Check::Invalid, "the cluster has no archive for tiered storage", fix);
         self.topology.archive.as_ref().ok_or_else(missing)
     }
 
     pub(super) fn set_archive(&mut self, location: String, id: u64, takes_over: bool) {
         let generation = self.topology.archive_generation();
         let old = self.topology.archive.take();
-        let mut grace = old
-            .as_ref()
-            .map_or_else(Grace::default, |it| it.grace.clone());
+        let mut grace = old.as_ref().map_or_else(Grace::default, |it| it.grace.clone());
         // No copy of the cluster knows a new folder.
         (grace.ended, grace.logs) = (grace.began, <_>::default());
         let mut it = old.filter(|it| it.id == id).unwrap_or(Archive {
@@ -125,14 +118,7 @@ impl Catalog {
         let it = archive.filter(|_| members.contains_key(&node));
         let it = it.ok_or_else(Refusal::outdated)?;
         let is_confirmed = it.nodes.is_empty() || it.confirms(node, home);
-        it.nodes.insert(
-            node,
-            ArchiveUse {
-                home,
-                is_confirmed,
-                is_cut_off,
-            },
-        );
+        it.nodes.insert(node, ArchiveUse { home, is_confirmed, is_cut_off });
         it.nodes.retain(|node, other| {
             other.is_confirmed |= is_confirmed;
             members.contains_key(node)
@@ -183,8 +169,7 @@ impl Catalog {
         let it = it.ok_or_else(Refusal::outdated)?;
         let last = it.claims.last().map_or(seen, |last| seen.max(*last));
         it.claims.retain(|claim| *claim > seen);
-        it.claims
-            .drain(..it.claims.len().saturating_sub(CLAIM_COUNT_MAX));
+        it.claims.drain(..it.claims.len().saturating_sub(CLAIM_COUNT_MAX));
         it.claims.insert(0, seen);
         let number = last.number.saturating_add(1);
         it.claims.push(Claim { number, random });
@@ -245,9 +230,7 @@ impl Catalog {
     pub(super) fn spare_objects(&mut self, first: GroupId, count: u32) {
         if let Some(archive) = &mut self.topology.archive {
             archive.grace.logs.remove(&first);
-            archive
-                .lost
-                .push(first..GroupId(first.0.saturating_add(count)));
+            archive.lost.push(first..GroupId(first.0.saturating_add(count)));
         }
     }
 }

@@ -59,11 +59,7 @@ pub enum Request {
     /// `Vec<LeaseInfo>`: those whose names start with this text. Release 0.1.1 refuses it.
     LeasesWithPrefix(String),
     /// `Option<LeaseInfo>` and an offset of at least `offset`, once `until` holds or after a short wait.
-    WatchLease {
-        name: String,
-        offset: u64,
-        until: lease::Until,
-    },
+    WatchLease { name: String, offset: u64, until: lease::Until },
     /// `Vec<UserReply>`.
     Users,
     /// `(Vec<Acl>, Vec<QuotaRule>)`. Release 0.1.2 refuses it.
@@ -78,11 +74,7 @@ impl Request {
     /// A lease request. Its id and guard are set when it is sent.
     #[must_use]
     pub fn lease(command: lease::Command) -> Self {
-        Self::Lease {
-            id: 0,
-            guard: None,
-            command,
-        }
+        Self::Lease { id: 0, guard: None, command }
     }
 
     /// The id and the guard, if this is a write.
@@ -174,12 +166,7 @@ impl Accepted {
     #[doc(hidden)]
     #[must_use]
     pub fn new(plan: Plan, operation: Option<u64>, revision: u64) -> Self {
-        Self {
-            plan,
-            operation,
-            revision,
-            unconfirmed: Vec::new(),
-        }
+        Self { plan, operation, revision, unconfirmed: Vec::new() }
     }
 }
 

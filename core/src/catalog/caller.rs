@@ -73,12 +73,7 @@ impl Caller {
     /// Attempts start during `timeout`, and the last one gets another `hedge` to end.
     #[must_use]
     pub fn new(now: Nanos, node_count: usize, timeout: Nanos, hedge: Nanos) -> Self {
-        Self {
-            node_count,
-            hedge,
-            deadline: now.after(timeout).after(hedge),
-            ..Self::default()
-        }
+        Self { node_count, hedge, deadline: now.after(timeout).after(hedge), ..Self::default() }
     }
 
     /// Takes the time at which each node last carried a part of a slow request or reply. While that goes on, no further
@@ -170,9 +165,8 @@ impl Caller {
             _ if self.in_doubt_count > 0 => Failure::Unknown,
             (Some(reason), _) => Failure::Unavailable(reason.clone()),
             (None, Some(denial)) => {
-                let (reason, fix) = denial
-                    .split_once("; ")
-                    .unwrap_or((denial, "check the certificate"));
+                let (reason, fix) =
+                    denial.split_once("; ").unwrap_or((denial, "check the certificate"));
                 Failure::Refused(Refusal::new(Check::Denied, reason, fix))
             }
             (None, None) => {

@@ -81,17 +81,9 @@ pub enum Change {
     /// Removes a user's grants, ACLs and password.
     DeleteUser(String),
     #[doc(hidden)]
-    SetPassword {
-        user: String,
-        verifiers: Vec<Verifier>,
-    },
+    SetPassword { user: String, verifiers: Vec<Verifier> },
     #[doc(hidden)]
-    Register {
-        node: NodeId,
-        name: String,
-        address: String,
-        rack: String,
-    },
+    Register { node: NodeId, name: String, address: String, rack: String },
     #[doc(hidden)]
     ReplaceDead(Vec<NodeId>),
     #[doc(hidden)]
@@ -179,10 +171,7 @@ impl Change {
         };
         match it.record_size_max.is_some_and(|it| it != u64::MAX) {
             true => Some("records above 1 MiB"),
-            false => it
-                .storage
-                .needs_level_3()
-                .then_some("tiered and restored logs"),
+            false => it.storage.needs_level_3().then_some("tiered and restored logs"),
         }
     }
 
@@ -192,10 +181,9 @@ impl Change {
     pub fn level_4_feature(&self) -> Option<&'static str> {
         match self {
             Self::Grant { grants, .. } => grants.iter().find_map(Grant::level_4_feature),
-            Self::Revoke { grants, .. } => grants
-                .iter()
-                .filter(|it| it.is_exact)
-                .find_map(Grant::level_4_feature),
+            Self::Revoke { grants, .. } => {
+                grants.iter().filter(|it| it.is_exact).find_map(Grant::level_4_feature)
+            }
             Self::ThrottleMoves(_) => Some("separate throttles"),
             Self::HealAfter(_) | Self::Heal(_) => Some("automatic repairs"),
             _ => self.revokes_certificate().then_some("revoked certificates"),
@@ -272,10 +260,7 @@ impl LogOptions {
     /// The number of replicas, 1 to 7. The default is 3. In a smaller cluster, such a log starts on
     /// every member, and grows when members are added.
     pub fn replicas(self, count: usize) -> Self {
-        Self {
-            replicas: Some(count),
-            ..self
-        }
+        Self { replicas: Some(count), ..self }
     }
 
     /// Counts one of three `replicas` as a spare. It has no effect below feature level 3.
@@ -286,18 +271,12 @@ impl LogOptions {
 
     /// Deletes records after this age, rounded up to seconds. `None`, the default, keeps them.
     pub fn retain_for(self, age: Option<Duration>) -> Self {
-        Self {
-            retain_seconds: Some(age.map_or(u64::MAX, seconds)),
-            ..self
-        }
+        Self { retain_seconds: Some(age.map_or(u64::MAX, seconds)), ..self }
     }
 
     /// Deletes the oldest segments beyond this many bytes. `None`, the default, keeps them.
     pub fn retain_size(self, bytes: Option<u64>) -> Self {
-        Self {
-            retain_bytes: Some(bytes.unwrap_or(u64::MAX)),
-            ..self
-        }
+        Self { retain_bytes: Some(bytes.unwrap_or(u64::MAX)), ..self }
     }
 
     /// Removes each record that has a later one with the same key. The others keep their offsets. A
@@ -382,10 +361,7 @@ impl LogOptions {
             granularity: log.granularity,
             compaction: log.compaction,
             record_size_max: log.record_size_max,
-            storage: StorageChange {
-                tiering: log.tiering,
-                ..StorageChange::default()
-            },
+            storage: StorageChange { tiering: log.tiering, ..StorageChange::default() },
             ..Self::default()
         }
     }
@@ -413,9 +389,7 @@ impl LogOptions {
         number(&mut self.granularity.millis, |it| it.granularity.millis);
         number(&mut self.record_size_max, |it| it.record_size_max);
         switch(&mut compaction.on, |it| it.compaction.is_on());
-        number(&mut compaction.tombstone_ms, |it| {
-            it.compaction.tombstone_ms
-        });
+        number(&mut compaction.tombstone_ms, |it| it.compaction.tombstone_ms);
         number(&mut compaction.lag_min_ms, |it| it.compaction.lag_min_ms);
         number(&mut compaction.lag_max_ms, |it| it.compaction.lag_max_ms);
         number(&mut compaction.dirty_ppm, |it| it.compaction.dirty_ppm);
@@ -456,8 +430,7 @@ impl LogOptions {
 }
 
 fn seconds(age: Duration) -> u64 {
-    age.as_secs()
-        .saturating_add(u64::from(age.subsec_nanos() > 0))
+    age.as_secs().saturating_add(u64::from(age.subsec_nanos() > 0))
 }
 
 fn millis_or_default(time: Option<Duration>) -> Option<u64> {
@@ -554,11 +527,7 @@ pub enum Check {
 impl Refusal {
     #[doc(hidden)]
     pub fn new(check: Check, reason: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self {
-            check,
-            reason: reason.into(),
-            fix: fix.into(),
-        }
+        Self { check, reason: reason.into(), fix: fix.into() }
     }
 
     #[doc(hidden)]
@@ -622,11 +591,7 @@ pub(super) fn counted(count: usize, noun: &str) -> String {
 /// The first few names, and how many more there are.
 pub(super) fn listed<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let first: Vec<String> = names
-        .by_ref()
-        .take(5)
-        .map(|name| name.as_ref().to_owned())
-        .collect();
+    let first: Vec<String> = names.by_ref().take(5).map(|name| name.as_ref().to_owned()).collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),

@@ -25,11 +25,7 @@ impl Disk {
     #[doc(hidden)]
     #[must_use]
     pub fn new(available: u64, size: u64) -> Self {
-        Self {
-            available,
-            size,
-            set_aside: 0,
-        }
+        Self { available, size, set_aside: 0 }
     }
 
     /// Whether less than a tenth of it, or less than 128 MiB, is free.

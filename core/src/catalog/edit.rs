@@ -31,36 +31,18 @@ impl Catalog {
             Edit::Reassign { moves, logs } => return self.reassign(time, summary, &moves, &logs),
             Edit::Retarget(moves) => _ = self.retarget(&moves)?,
             Edit::Cancel { operation } => return self.cancel(time, operation),
-            Edit::Register {
-                node,
-                name,
-                address,
-                rack,
-                replaces,
-            } => {
+            Edit::Register { node, name, address, rack, replaces } => {
                 if self.members.contains_key(&node) || node == NodeId(0) {
                     return Err(Refusal::outdated());
                 }
                 self.unregister(&replaces);
                 Arc::make_mut(&mut self.policy).removed_nodes.remove(&name);
                 let since = self.topology.revision + 1;
-                self.members.insert(
-                    node,
-                    Member {
-                        rack,
-                        since,
-                        is_joining: true,
-                        ..Member::default()
-                    },
-                );
-                self.topology.nodes.insert(
-                    node,
-                    Arc::new(Node {
-                        name,
-                        address,
-                        avoids_leading: false,
-                    }),
-                );
+                self.members
+                    .insert(node, Member { rack, since, is_joining: true, ..Member::default() });
+                self.topology
+                    .nodes
+                    .insert(node, Arc::new(Node { name, address, avoids_leading: false }));
             }
             Edit::SetUser { name, user } => Arc::make_mut(&mut self.policy).set_user(name, user),
             Edit::Access(changes) => {
@@ -72,17 +54,11 @@ impl Catalog {
             Edit::SetLevel { level } => self.raise_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),
             Edit::SetAddress { node, address } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .has_set_address = true;
+                self.members.get_mut(&node).ok_or_else(Refusal::outdated)?.has_set_address = true;
                 self.set_address(node, address);
             }
             Edit::Drain { node, is_drained } => {
-                self.members
-                    .get_mut(&node)
-                    .ok_or_else(Refusal::outdated)?
-                    .is_drained = is_drained;
+                self.members.get_mut(&node).ok_or_else(Refusal::outdated)?.is_drained = is_drained;
             }
             Edit::Several(edits) => edits.into_iter().try_for_each(|it| self.set(it))?,
             setting => self.set(setting)?,
@@ -103,21 +79,16 @@ impl Catalog {
                 self.topology.move_rate_limit = bytes_per_second.or(own.limit);
                 self.suspended_move_rate = bytes_per_second.and(Some(own));
             }
-            Edit::SetArchive {
-                location,
-                id,
-                takes_over,
-            } => self.set_archive(location, id, takes_over),
+            Edit::SetArchive { location, id, takes_over } => {
+                self.set_archive(location, id, takes_over)
+            }
             Edit::AbandonArchive { location, id } => self.abandon_archive(location, id),
             Edit::ArchiveGrace { seconds } => {
                 let archive = self.topology.archive.as_mut();
                 archive.ok_or_else(Refusal::outdated)?.grace.seconds = Some(seconds);
             }
             Edit::HealAfter { millis } => self.heal_after_ms = millis,
-            Edit::Settings {
-                shard_count,
-                replace_dead_after_ms,
-            } => {
+            Edit::Settings { shard_count, replace_dead_after_ms } => {
                 if !(self.topology.shard_count..=SHARD_COUNT_MAX as u16).contains(&shard_count) {
                     return Err(Refusal::outdated());
                 }
@@ -144,9 +115,7 @@ impl Catalog {
             (log.retention, log.granularity) = (new.retention, new.granularity);
             log.settings = std::mem::take(&mut new.settings);
             log.record_size_max = new.record_size_max;
-            self.topology
-                .logs
-                .insert(self.topology.next_group, Arc::new(log));
+            self.topology.logs.insert(self.topology.next_group, Arc::new(log));
             if let Some(count) = new.wanted {
                 self.set_wanted_count(self.topology.next_group, count);
             }
@@ -187,9 +156,7 @@ impl Catalog {
         }
         if let Some((change, groups)) = changes.granularity {
             for group in groups {
-                self.alter(group, |log| {
-                    log.granularity = log.granularity.changed(change)
-                });
+                self.alter(group, |log| log.granularity = log.granularity.changed(change));
             }
         }
         if let Some((change, groups)) = changes.compaction {
@@ -198,9 +165,7 @@ impl Catalog {
             }
         }
         if let Some((change, groups)) = changes.storage {
-            groups
-                .into_iter()
-                .for_each(|it| self.change_storage(it, change));
+            groups.into_iter().for_each(|it| self.change_storage(it, change));
         }
         if let Some((size, groups)) = changes.record_size_max {
             for group in groups {
@@ -231,8 +196,6 @@ impl Catalog {
                 ..Log::new(name, *shard, voters)
             })
         };
-        logs.iter()
-            .map(|log| check(log).ok_or_else(Refusal::outdated))
-            .collect()
+        logs.iter().map(|log| check(log).ok_or_else(Refusal::outdated)).collect()
     }
 }

@@ -33,10 +33,7 @@ pub struct Entry {
 /// What an entry does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "entries are applied one at a time"
-)]
+#[expect(clippy::large_enum_variant, reason = "entries are applied one at a time")]
 pub enum Action {
     /// Starts the catalog and enables the formats that release 0.1.0 cannot read.
     Found {
@@ -292,10 +289,7 @@ impl Action {
     pub(super) fn new_level(&self) -> Option<Level> {
         match self {
             Self::Found { level, .. } => *level,
-            Self::Edit {
-                edit: Edit::SetLevel { level },
-                ..
-            } => Some(*level),
+            Self::Edit { edit: Edit::SetLevel { level }, .. } => Some(*level),
             Self::Request { action, .. } => action.new_level(),
             _ => None,
         }
@@ -303,31 +297,20 @@ impl Action {
 
     /// Whether it only adds ACLs or sets quotas, which tools do thousands of times.
     pub(super) fn only_grants(&self) -> bool {
-        let grants = |it| {
-            matches!(
-                it,
-                &AccessChange::AddAcl(_) | &AccessChange::SetQuota { .. }
-            )
-        };
+        let grants = |it| matches!(it, &AccessChange::AddAcl(_) | &AccessChange::SetQuota { .. });
         matches!(self, Self::Edit { edit: Edit::Access(changes), .. } if changes.iter().all(grants))
     }
 
     /// Whether applying it twice is harmless.
     pub(super) fn is_repeatable(&self) -> bool {
-        !matches!(
-            self,
-            Self::Edit { .. } | Self::Lease(lease::Command::Release { .. })
-        )
+        !matches!(self, Self::Edit { .. } | Self::Lease(lease::Command::Release { .. }))
     }
 }
 
 impl Roster {
     pub(super) fn positions(&self, nodes: &[NodeId]) -> Vec<u16> {
-        let position = |node| {
-            self.0
-                .binary_search(node)
-                .expect("the roster has every member") as u16
-        };
+        let position =
+            |node| self.0.binary_search(node).expect("the roster has every member") as u16;
         nodes.iter().map(position).collect()
     }
 

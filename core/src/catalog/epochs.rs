@@ -93,11 +93,7 @@ impl Catalog {
             self.alter(group, |log| {
                 let own = log.unused_epoch(if counts_terms { term } else { 0 });
                 let epoch = new_epoch(time, unused.max(own));
-                log.restores.push(RestorePoint {
-                    epoch,
-                    offset,
-                    term,
-                });
+                log.restores.push(RestorePoint { epoch, offset, term });
             });
         }
     }
@@ -121,10 +117,7 @@ impl Catalog {
             return;
         }
         // The backup's epochs can be ahead of the clock. Two restores must differ even then.
-        let backup = self
-            .history
-            .front()
-            .filter(|_| self.topology.level >= Level::V4);
+        let backup = self.history.front().filter(|_| self.topology.level >= Level::V4);
         let age = backup.map_or(0, |it| time.0.saturating_sub(it.started_at));
         for log in self.topology.logs.values_mut() {
             if let Some(point) = Arc::make_mut(log).restores.last_mut() {
@@ -159,11 +152,7 @@ impl Log {
     /// An epoch above its leader epochs, if those have run ahead of the clock.
     fn unused_epoch(&self, term: u64) -> i32 {
         let has_lost = self.restores.last().is_some_and(|it| it.term > 0);
-        self.leader_epoch(term).saturating_add(if has_lost {
-            LOSS_MARGIN
-        } else {
-            ELECTION_MARGIN
-        })
+        self.leader_epoch(term).saturating_add(if has_lost { LOSS_MARGIN } else { ELECTION_MARGIN })
     }
 
     /// Records that a log which is being restored has the records of `epoch` up to `end`. Its present epoch stays.

@@ -25,11 +25,7 @@ impl Expiry {
     /// The notice is at most a fifth of the lifetime, so that a short-lived certificate that is renewed
     /// in time causes no warning.
     fn new((start, end): (i64, i64), notice: i64) -> Self {
-        Self {
-            at: end,
-            warn_at: end - notice.min((end - start) / 5),
-            id: None,
-        }
+        Self { at: end, warn_at: end - notice.min((end - start) / 5), id: None }
     }
 
     /// Whether the certificate expires soon, or has expired.

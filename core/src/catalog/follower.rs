@@ -131,12 +131,7 @@ impl Follower {
     /// Continues from a stored state.
     #[must_use]
     pub fn new(catalog: Catalog) -> Self {
-        Self {
-            catalog,
-            scan: None,
-            entry_bytes: 0,
-            snapshot_bytes: 0,
-        }
+        Self { catalog, scan: None, entry_bytes: 0, snapshot_bytes: 0 }
     }
 
     /// The state so far.
@@ -206,10 +201,7 @@ impl Follower {
         if entry.is_none() && part.is_none() {
             return Err(FollowError::Unreadable);
         }
-        if let Some(Entry {
-            action: Action::Found { founding, .. },
-            ..
-        }) = entry
+        if let Some(Entry { action: Action::Found { founding, .. }, .. }) = entry
             && founding != self.catalog.founding
             && !self.catalog.topology.has_catalog()
         {
@@ -222,9 +214,8 @@ impl Follower {
             }
             None => self.entry_bytes += record.len(),
         }
-        Ok(entry.map_or(Applied::Nothing, |entry| {
-            Applied::Entry(entry.id, self.catalog.apply(entry))
-        }))
+        Ok(entry
+            .map_or(Applied::Nothing, |entry| Applied::Entry(entry.id, self.catalog.apply(entry))))
     }
 
     /// Returns a snapshot once all of its parts have been seen.
@@ -233,9 +224,8 @@ impl Follower {
         let (offset, number, count, data) =
             parse_part(record).filter(|(offset, ..)| offset >= first_offset)?;
         parts.insert((offset, number), data.to_vec());
-        let all: Option<Vec<&[u8]>> = (0..count)
-            .map(|number| Some(&parts.get(&(offset, number))?[..]))
-            .collect();
+        let all: Option<Vec<&[u8]>> =
+            (0..count).map(|number| Some(&parts.get(&(offset, number))?[..])).collect();
         Some(all?.concat()).filter(|bytes| Catalog::is_intact(bytes))
     }
 

@@ -56,11 +56,7 @@ impl Catalog {
 
     fn last_cancelled(&self) -> Option<u64> {
         let mut history = self.history.iter();
-        Some(
-            history
-                .rfind(|it| it.state == OperationState::Cancelled)?
-                .id,
-        )
+        Some(history.rfind(|it| it.state == OperationState::Cancelled)?.id)
     }
 }
 
@@ -136,9 +132,7 @@ impl Healer {
         let running = catalog.running.as_ref()?;
         let group = (running.active.keys()).find(|it| catalog.awaits_lost_blocks(**it, health))?;
         // A survey that misses the leader does not restart the delay.
-        let known = self
-            .blocked_since
-            .filter(|it| (it.0, it.1) == (running.id, *group));
+        let known = self.blocked_since.filter(|it| (it.0, it.1) == (running.id, *group));
         let (id, since) = (running.id, known.map_or(now, |it| it.2));
         self.blocked_since = Some((id, *group, since));
         let left = seconds_left(now, since, TARGET_WAIT_MAX);

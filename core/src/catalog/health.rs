@@ -154,10 +154,7 @@ impl Health {
         let lost = |node| BTreeSet::from_iter(self.unlinked(node).filter(|it| works(*it)));
         let links = lost(node);
         let blamed = (links.iter()).find(|it| (lost(**it).len(), **it) < (links.len(), node));
-        fitness::judge(
-            duty,
-            own(node).chain(blamed.copied().map(Obstacle::BrokenLink)),
-        )
+        fitness::judge(duty, own(node).chain(blamed.copied().map(Obstacle::BrokenLink)))
     }
 
     pub(super) fn size_of(&self, group: GroupId) -> u64 {
@@ -248,10 +245,7 @@ impl Catalog {
         };
         Err(Refusal::new(
             Check::NoMajority,
-            format!(
-                "without {}, there is no live majority for {logs}",
-                self.names(&nodes)
-            ),
+            format!("without {}, there is no live majority for {logs}", self.names(&nodes)),
             fix,
         ))
     }
@@ -271,10 +265,8 @@ impl Catalog {
     }
 
     pub(super) fn names<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-        let mut names: Vec<&str> = nodes
-            .into_iter()
-            .map(|node| self.topology.name_of(*node))
-            .collect();
+        let mut names: Vec<&str> =
+            nodes.into_iter().map(|node| self.topology.name_of(*node)).collect();
         names.sort_unstable();
         listed(names)
     }
@@ -282,11 +274,8 @@ impl Catalog {
     /// The nodes with this name or id, oldest first. There is at least one.
     pub(super) fn find_nodes(&self, name: &str) -> Result<Vec<NodeId>, Refusal> {
         let id = name.parse().ok().map(NodeId);
-        let nodes = self
-            .topology
-            .nodes
-            .iter()
-            .filter(|(it, node)| node.name == name || Some(**it) == id);
+        let nodes =
+            self.topology.nodes.iter().filter(|(it, node)| node.name == name || Some(**it) == id);
         let mut nodes: Vec<NodeId> = nodes.map(|(id, _)| *id).collect();
         nodes.sort_by_key(|node| self.members[node].since);
         if nodes.is_empty() {
@@ -310,11 +299,7 @@ impl Catalog {
                 let fix = format!(
                     "run 'ringwood member replace {name} {name}', or give an id: {old} (old) or {new} (new)"
                 );
-                Err(Refusal::new(
-                    Check::Duplicate,
-                    format!("two nodes are named {name}"),
-                    fix,
-                ))
+                Err(Refusal::new(Check::Duplicate, format!("two nodes are named {name}"), fix))
             }
             ref only => Ok(only[0]),
         }

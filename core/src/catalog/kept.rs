@@ -67,11 +67,7 @@ impl Catalog {
         let kept = Log {
             retention: Some(Retention::default()),
             restoring: log.restoring,
-            ..Log::new(
-                &kept_name(&log.name),
-                log.shard,
-                self.target_of(group).to_vec(),
-            )
+            ..Log::new(&kept_name(&log.name), log.shard, self.target_of(group).to_vec())
         };
         let id = self.topology.next_group;
         self.topology.next_group.0 += 1;

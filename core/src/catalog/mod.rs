@@ -146,10 +146,7 @@ impl Catalog {
     /// The state of a cluster as initialised. It has no log of its own until [`enable`](Self::enable).
     #[must_use]
     pub fn founding(topology: Topology) -> Self {
-        let logs = topology
-            .logs
-            .values()
-            .map(|log| format!("{}@{},", log.name, log.shard));
+        let logs = topology.logs.values().map(|log| format!("{}@{},", log.name, log.shard));
         let described = format!("{}:{}", topology.shard_count, logs.collect::<String>());
         Self {
             offset: 0,
@@ -157,11 +154,7 @@ impl Catalog {
             founding: crate::frame::sum::crc32c(described.as_bytes()),
             instance: 0,
             version: 0,
-            members: topology
-                .nodes
-                .keys()
-                .map(|id| (*id, Member::default()))
-                .collect(),
+            members: topology.nodes.keys().map(|id| (*id, Member::default())).collect(),
             topology,
             moves: BTreeMap::new(),
             running: None,
@@ -232,9 +225,7 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn settings_revision(&self) -> u64 {
-        self.topology
-            .restriction_revision
-            .max(self.era() << ERA_SHIFT)
+        self.topology.restriction_revision.max(self.era() << ERA_SHIFT)
     }
 
     /// A node's rack; empty if it has none.
@@ -253,9 +244,7 @@ impl Catalog {
     /// Whether the operator has set the node's address.
     #[must_use]
     pub fn has_set_address(&self, node: NodeId) -> bool {
-        self.members
-            .get(&node)
-            .is_some_and(|member| member.has_set_address)
+        self.members.get(&node).is_some_and(|member| member.has_set_address)
     }
 
     /// The first entry of the log. `addressed` has the addresses as the proposing node uses them.
@@ -267,10 +256,7 @@ impl Catalog {
     /// Like [`found`](Self::found), for founders that support only `level`.
     #[must_use]
     pub fn found_at(&self, level: Level, addressed: &Topology) -> Action {
-        let addresses = addressed
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, node.address.clone()));
+        let addresses = addressed.nodes.iter().map(|(id, node)| (*id, node.address.clone()));
         Action::Found {
             founding: self.founding,
             addresses: addresses.collect(),
@@ -281,24 +267,12 @@ impl Catalog {
     /// An entry for this catalog. `id` is random, and the same in every retry.
     #[must_use]
     pub fn entry(&self, id: u64, time: UnixSeconds, action: Action) -> Entry {
-        Entry {
-            id,
-            era: self.era(),
-            time,
-            action,
-            by: None,
-        }
+        Entry { id, era: self.era(), time, action, by: None }
     }
 
     /// Applies the next entry. A refused action changes nothing.
     pub fn apply(&mut self, entry: Entry) -> Result<Outcome, Refusal> {
-        let Entry {
-            id,
-            era,
-            time,
-            action,
-            by,
-        } = entry;
+        let Entry { id, era, time, action, by } = entry;
         let is_first = matches!(action, Action::Found { .. });
         if era != self.era() || self.topology.has_catalog() == is_first {
             return Err(Refusal::outdated());
@@ -306,12 +280,7 @@ impl Catalog {
         self.date_restore(time);
         self.choose_identity(id);
         let execute = |catalog: &mut Self, action| catalog.execute(id, time, by, action);
-        if let Action::Request {
-            seen,
-            subjects,
-            action,
-        } = action
-        {
+        if let Action::Request { seen, subjects, action } = action {
             return self.decide(id, seen, subjects, *action, execute);
         }
         if action.is_repeatable() {
@@ -338,25 +307,16 @@ impl Catalog {
         let mut outcome = Outcome::Done;
         let old_policy = (!action.only_grants()).then(|| Arc::clone(&self.policy));
         match action {
-            Action::Found {
-                addresses, level, ..
-            } => {
+            Action::Found { addresses, level, .. } => {
                 for (id, address) in addresses {
                     self.set_address(id, address);
                 }
                 self.instance = id.max(1);
                 self.raise_level(level.unwrap_or(Level::V1));
                 self.topology.revision += 1;
-                self.record(
-                    time,
-                    format!("start the catalog with {} nodes", self.members.len()),
-                );
+                self.record(time, format!("start the catalog with {} nodes", self.members.len()));
             }
-            Action::Announce {
-                node,
-                address,
-                rack,
-            } => {
+            Action::Announce { node, address, rack } => {
                 let member = self.members.get_mut(&node).ok_or_else(Refusal::outdated)?;
                 member.rack = rack;
                 if !member.has_set_address {
@@ -364,16 +324,10 @@ impl Catalog {
                 }
                 self.topology.revision += 1;
             }
-            Action::Progress {
-                node,
-                applied,
-                settled,
-            } => self.on_progress(time, node, applied, settled),
-            Action::Edit {
-                version,
-                summary,
-                edit,
-            } => {
+            Action::Progress { node, applied, settled } => {
+                self.on_progress(time, node, applied, settled)
+            }
+            Action::Edit { version, summary, edit } => {
                 // Creations are validated instead, so that concurrent ones do not conflict.
                 if version != self.version && !matches!(edit, Edit::CreateLogs(_)) {
                     return Err(Refusal::outdated());
@@ -397,11 +351,9 @@ impl Catalog {
                 outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }
             Action::ClaimArchive { seen } => self.claim_archive(seen, id)?,
-            Action::UseArchive {
-                node,
-                home,
-                is_cut_off,
-            } => self.use_archive(node, home, is_cut_off)?,
+            Action::UseArchive { node, home, is_cut_off } => {
+                self.use_archive(node, home, is_cut_off)?
+            }
             Action::MoveHome { node, from, to } => self.move_home(node, from, to),
             Action::Grace(change) => self.change_grace(change, id),
             Action::Refuse(refusal) => return Err(refusal),
@@ -441,23 +393,15 @@ impl Catalog {
     }
 
     fn user_and_kept_logs(&self) -> impl Iterator<Item = (GroupId, &Log)> {
-        self.topology
-            .logs
-            .range(GroupId(1)..)
-            .map(|(group, log)| (*group, &**log))
+        self.topology.logs.range(GroupId(1)..).map(|(group, log)| (*group, &**log))
     }
 
     fn is_leaving(&self, node: NodeId) -> bool {
-        self.running
-            .as_ref()
-            .is_some_and(|running| running.leaving.contains(&node))
+        self.running.as_ref().is_some_and(|running| running.leaving.contains(&node))
     }
 
     fn takes_replicas(&self, node: NodeId) -> bool {
-        self.members
-            .get(&node)
-            .is_some_and(|member| !member.is_joining)
-            && !self.is_leaving(node)
+        self.members.get(&node).is_some_and(|member| !member.is_joining) && !self.is_leaving(node)
     }
 
     fn set_address(&mut self, id: NodeId, address: String) {
@@ -481,12 +425,7 @@ impl Catalog {
     /// Drops those of the nodes that hold no replica.
     fn unregister(&mut self, nodes: &[NodeId]) {
         for node in nodes {
-            if !self
-                .topology
-                .logs
-                .values()
-                .any(|log| log.holders.contains(node))
-            {
+            if !self.topology.logs.values().any(|log| log.holders.contains(node)) {
                 self.members.remove(node);
                 self.topology.nodes.remove(node);
             }
@@ -496,11 +435,8 @@ impl Catalog {
     fn refresh_leading(&mut self) {
         for (id, member) in &self.members {
             let avoids = member.is_drained || self.is_leaving(*id);
-            if let Some(node) = self
-                .topology
-                .nodes
-                .get_mut(id)
-                .filter(|it| it.avoids_leading != avoids)
+            if let Some(node) =
+                self.topology.nodes.get_mut(id).filter(|it| it.avoids_leading != avoids)
             {
                 Arc::make_mut(node).avoids_leading = avoids;
             }
@@ -516,12 +452,10 @@ impl Catalog {
                 it.state != OperationState::Running && (it.is_routine || !drops_routine)
             };
             let oldest = self.history.iter().position(is_dropped);
-            self.history
-                .remove(oldest.expect("one operation runs at a time"));
+            self.history.remove(oldest.expect("one operation runs at a time"));
         }
         let id = self.history.back().map_or(1, |last| last.id + 1);
-        self.history
-            .push_back(Operation::completed(id, summary, time));
+        self.history.push_back(Operation::completed(id, summary, time));
         self.history.back_mut().expect("just added")
     }
 }

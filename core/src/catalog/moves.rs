@@ -83,14 +83,9 @@ impl Catalog {
     /// Whether a move waits to hear that `node` has applied `revision`.
     #[must_use]
     pub fn awaits_applied(&self, node: NodeId, revision: u64) -> bool {
-        let known = self
-            .members
-            .get(&node)
-            .map_or(u64::MAX, |member| member.applied);
-        let awaits = |it: &Move| {
-            it.awaits
-                .is_some_and(|awaited| known < awaited && awaited <= revision)
-        };
+        let known = self.members.get(&node).map_or(u64::MAX, |member| member.applied);
+        let awaits =
+            |it: &Move| it.awaits.is_some_and(|awaited| known < awaited && awaited <= revision);
         self.moves
             .values()
             .any(|it| awaits(it) && it.to.contains(&node) && !it.from.contains(&node))
@@ -105,16 +100,12 @@ impl Catalog {
 
     /// The voters that a log has, or is moving to.
     pub(super) fn target_of(&self, group: GroupId) -> &[NodeId] {
-        self.moves
-            .get(&group)
-            .map_or(&self.topology.logs[&group].voters, |it| &it.to)
+        self.moves.get(&group).map_or(&self.topology.logs[&group].voters, |it| &it.to)
     }
 
     /// A log's last settled voters.
     pub(super) fn origin_of(&self, group: GroupId) -> &[NodeId] {
-        self.moves
-            .get(&group)
-            .map_or(&self.topology.logs[&group].voters, |it| &it.from)
+        self.moves.get(&group).map_or(&self.topology.logs[&group].voters, |it| &it.from)
     }
 
     /// See [`Move::quorum`]; 0 if it does not apply.
@@ -165,23 +156,16 @@ impl Catalog {
 
     /// Ends the operation at once. Its unfinished moves are reversed in the background.
     pub(super) fn cancel(&mut self, time: UnixSeconds, id: u64) -> Result<Outcome, Refusal> {
-        let running = self
-            .running
-            .take_if(|running| running.id == id)
-            .ok_or_else(Refusal::outdated)?;
+        let running =
+            self.running.take_if(|running| running.id == id).ok_or_else(Refusal::outdated)?;
         for group in running.active.into_keys() {
             self.begin_move(group, self.origin_of(group).to_vec());
         }
         self.reverse_reassignments();
         for node in running.adding {
-            let is_used = self
-                .topology
-                .logs
-                .keys()
-                .any(|group| self.target_of(*group).contains(&node));
-            self.members
-                .entry(node)
-                .and_modify(|member| member.is_joining = !is_used);
+            let is_used =
+                self.topology.logs.keys().any(|group| self.target_of(*group).contains(&node));
+            self.members.entry(node).and_modify(|member| member.is_joining = !is_used);
         }
         self.end(time, id, OperationState::Cancelled);
         Ok(Outcome::Operation(id))
@@ -194,9 +178,7 @@ impl Catalog {
         applied: u64,
         settled: Vec<(GroupId, Settled)>,
     ) {
-        self.members
-            .entry(node)
-            .and_modify(|member| member.applied = member.applied.max(applied));
+        self.members.entry(node).and_modify(|member| member.applied = member.applied.max(applied));
         for (group, settled) in settled {
             if self.awaits_settled(group, settled) {
                 self.moves.remove(&group);
@@ -212,23 +194,14 @@ impl Catalog {
     /// Starts and publishes the moves that are due, and ends a finished operation.
     pub(super) fn advance_moves(&mut self, time: UnixSeconds) {
         if let Some(mut running) = self.running.take() {
-            running
-                .active
-                .retain(|group, _| self.moves.contains_key(group));
+            running.active.retain(|group, _| self.moves.contains_key(group));
             self.begin_batch(&mut running);
             if running.is_reassignment {
                 self.complete_reassignments(&running);
             }
-            let left = running
-                .pending
-                .iter()
-                .map(|(.., size)| size)
-                .chain(running.active.values());
-            let operation = self
-                .history
-                .iter_mut()
-                .rfind(|it| it.id == running.id)
-                .expect("it is kept");
+            let left = running.pending.iter().map(|(.., size)| size).chain(running.active.values());
+            let operation =
+                self.history.iter_mut().rfind(|it| it.id == running.id).expect("it is kept");
             operation.logs_done = operation.logs_total - left.clone().count();
             operation.bytes_done = operation.bytes_total - total(left);
             if running.active.is_empty() {
@@ -241,16 +214,9 @@ impl Catalog {
         let epoch = self.topology.revision + 1;
         for (group, it) in &mut self.moves {
             let Some(awaited) = it.awaits else { continue };
-            let has_applied = |node: &NodeId| {
-                self.members
-                    .get(node)
-                    .is_some_and(|it| it.applied >= awaited)
-            };
-            if it
-                .to
-                .iter()
-                .all(|node| it.from.contains(node) || has_applied(node))
-            {
+            let has_applied =
+                |node: &NodeId| self.members.get(node).is_some_and(|it| it.applied >= awaited);
+            if it.to.iter().all(|node| it.from.contains(node) || has_applied(node)) {
                 it.awaits = None;
                 let log = Arc::make_mut(self.topology.logs.get_mut(group).expect("it is moving"));
                 (log.voters, log.epoch) = (it.to.clone(), epoch);
@@ -269,13 +235,7 @@ impl Catalog {
                 break;
             }
             let fits = total(running.active.values().chain([size])) <= ACTIVE_SIZE_MAX;
-            if running.active.len()
-                >= if fits {
-                    ACTIVE_COUNT_MAX
-                } else {
-                    ACTIVE_COUNT_MIN
-                }
-            {
+            if running.active.len() >= if fits { ACTIVE_COUNT_MAX } else { ACTIVE_COUNT_MIN } {
                 break;
             }
             let (group, to, size) = running.pending.pop_front().expect("it has a front");
@@ -295,21 +255,12 @@ impl Catalog {
         log.holders.dedup();
         self.moves.insert(
             group,
-            Move {
-                from,
-                to,
-                awaits: Some(self.topology.revision),
-                quorum: self.quorum_of(group),
-            },
+            Move { from, to, awaits: Some(self.topology.revision), quorum: self.quorum_of(group) },
         );
     }
 
     pub(super) fn end(&mut self, time: UnixSeconds, id: u64, state: OperationState) {
-        let operation = self
-            .history
-            .iter_mut()
-            .rfind(|it| it.id == id)
-            .expect("it is kept");
+        let operation = self.history.iter_mut().rfind(|it| it.id == id).expect("it is kept");
         (operation.state, operation.ended_at) = (state, Some(time.0));
         self.version += 1;
         self.topology.revision += 1;

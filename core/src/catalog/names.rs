@@ -13,10 +13,8 @@ use crate::topology::{Level, main_name};
 impl Catalog {
     /// It runs when a creation is planned, and again when it is applied.
     pub(super) fn check_new_names(&self, names: &[&str], kept: &[String]) -> Result<(), Refusal> {
-        let existing: BTreeSet<&str> = self
-            .user_and_kept_logs()
-            .map(|(_, log)| log.name.as_str())
-            .collect();
+        let existing: BTreeSet<&str> =
+            self.user_and_kept_logs().map(|(_, log)| log.name.as_str()).collect();
         let mut listed = BTreeSet::new();
         for &name in names {
             check_name("log", name, LOG_NAME_SIZE_MAX)?;

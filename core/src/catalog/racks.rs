@@ -72,11 +72,7 @@ impl Racks {
     /// The same for a log with this many voters, of which `live` work.
     pub(super) fn tolerance_of(&self, live: &[NodeId], voter_count: usize) -> usize {
         let mut sizes = Vec::from_iter(self.counts(live).into_values());
-        sizes.extend(
-            live.iter()
-                .filter(|it| !self.of.contains_key(it))
-                .map(|_| 1),
-        );
+        sizes.extend(live.iter().filter(|it| !self.of.contains_key(it)).map(|_| 1));
         sizes.sort_unstable();
         let left = sizes.iter().rev().scan(live.len(), |left, size| {
             *left -= size;

@@ -26,10 +26,7 @@ impl Catalog {
                 None if to.is_empty() => return None,
                 None => self.target_of(*group).to_vec(),
             };
-            Some((
-                *group,
-                (!to.is_empty()).then_some(Reassignment { from, to }),
-            ))
+            Some((*group, (!to.is_empty()).then_some(Reassignment { from, to })))
         };
         let logs: Option<Vec<_>> = logs.iter().map(resolve).collect();
         let (logs, _) = (logs.zip(self.resolve_targets(moves))).ok_or_else(Refusal::outdated)?;
@@ -99,11 +96,7 @@ impl Catalog {
         let mut returning: Vec<(GroupId, Vec<NodeId>)> = Vec::new();
         let logs = self.topology.logs.iter_mut();
         for (group, log) in logs.filter(|(_, log)| log.reassignment.is_some()) {
-            let from = Arc::make_mut(log)
-                .reassignment
-                .take()
-                .expect("it is set")
-                .from;
+            let from = Arc::make_mut(log).reassignment.take().expect("it is set").from;
             returning.extend(log.kept.map(|kept| (kept, from.clone())));
             returning.push((*group, from));
         }

@@ -33,12 +33,7 @@ impl Catalog {
         me: NodeId,
         keep: &[String],
     ) -> Result<Recovery, Refusal> {
-        if !self
-            .topology
-            .logs
-            .values()
-            .any(|log| log.voters.contains(&me))
-        {
+        if !self.topology.logs.values().any(|log| log.voters.contains(&me)) {
             return Err(Refusal::new(
                 Check::Invalid,
                 "this node is not a voter of any log",
@@ -69,10 +64,7 @@ impl Catalog {
         if let Some(running) = self.running.take() {
             self.end(time, running.id, OperationState::Cancelled);
         }
-        let mut recovery = Recovery {
-            revision: self.recovered_from,
-            ..Recovery::default()
-        };
+        let mut recovery = Recovery { revision: self.recovered_from, ..Recovery::default() };
         let epoch = self.next_epoch(time);
         for group in self.topology.logs.keys().copied().collect::<Vec<_>>() {
             // A kept log is deleted with its main log.
@@ -81,16 +73,10 @@ impl Catalog {
             }
         }
         recovery.intact.retain(|name| main_name(name).is_none());
-        let removed: Vec<NodeId> = self
-            .members
-            .keys()
-            .copied()
-            .filter(|node| !kept.contains(node))
-            .collect();
-        recovery.removed = removed
-            .iter()
-            .map(|node| self.topology.name_of(*node).to_owned())
-            .collect();
+        let removed: Vec<NodeId> =
+            self.members.keys().copied().filter(|node| !kept.contains(node)).collect();
+        recovery.removed =
+            removed.iter().map(|node| self.topology.name_of(*node).to_owned()).collect();
         recovery.removed.sort_unstable();
         let nodes = self.topology.nodes.clone().into_iter();
         (self.former_nodes).extend(nodes.filter(|(id, _)| removed.contains(id)));
@@ -125,9 +111,8 @@ impl Catalog {
         } else if !is_forced {
             recovery.intact.push(log.name.clone());
             surviving(&origin)
-        } else if let Some(node) = [&origin, &log.voters]
-            .iter()
-            .find_map(|set| kept.iter().find(|it| set.contains(it)))
+        } else if let Some(node) =
+            [&origin, &log.voters].iter().find_map(|set| kept.iter().find(|it| set.contains(it)))
         {
             recovery.forced.push((
                 group,
@@ -168,11 +153,7 @@ impl Catalog {
     pub fn lift_limits(&mut self, name: &str) -> Result<(), Refusal> {
         let (group, _) = (self.user_logs().find(|(_, log)| log.name == name)).ok_or_else(|| {
             let reason = format!("the recovered cluster has no log named {name}");
-            Refusal::new(
-                Check::Invalid,
-                reason,
-                "--dry-run lists the logs with limits",
-            )
+            Refusal::new(Check::Invalid, reason, "--dry-run lists the logs with limits")
         })?;
         let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
         log.retention = Some(Retention::default());

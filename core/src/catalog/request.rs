@@ -126,10 +126,7 @@ impl Decision {
 impl Decisions {
     /// An empty window in which all guards of earlier eras and levels have expired.
     pub(super) fn starting(era: u64) -> Self {
-        Self {
-            first: (era << ERA_SHIFT) + 1,
-            ..Self::default()
-        }
+        Self { first: (era << ERA_SHIFT) + 1, ..Self::default() }
     }
 
     fn count(&self) -> u64 {
@@ -150,10 +147,7 @@ impl Decisions {
         {
             return Some(Ok(Outcome::Stale(Stale::Expired)));
         }
-        let mut later = self
-            .kept
-            .iter()
-            .skip(seen.saturating_sub(self.first) as usize);
+        let mut later = self.kept.iter().skip(seen.saturating_sub(self.first) as usize);
         (later.any(supersedes) && !bugs::is_on(Bug::SupersededRequestApplied))
             .then_some(Ok(Outcome::Stale(Stale::Superseded)))
     }
@@ -241,18 +235,10 @@ fn lease_subjects(command: &lease::Command, leases: &Leases) -> Vec<Subject> {
     let of_claim = |name: &str, claim: u64| subject(&["claim", name, &claim.to_string()]);
     let of_holder = |name: &str, holder: &str| subject(&["holder", name, holder]);
     match command {
-        Acquire {
-            name,
-            claim: lease::NAMED_CLAIM,
-            holder,
-            ..
-        } => vec![of_holder(name, holder)],
-        Acquire {
-            name,
-            claim,
-            holder,
-            ..
-        } => sorted(vec![of_claim(name, *claim), of_holder(name, holder)]),
+        Acquire { name, claim: lease::NAMED_CLAIM, holder, .. } => vec![of_holder(name, holder)],
+        Acquire { name, claim, holder, .. } => {
+            sorted(vec![of_claim(name, *claim), of_holder(name, holder)])
+        }
         Renew { name, owner } | Release { name, owner } => match owner {
             Owner::Claim(claim) => vec![of_claim(name, *claim)],
             Owner::Holder(holder) | Owner::HolderAndToken(holder, _) => {
@@ -319,7 +305,7 @@ impl Catalog {
             Intent::Lease(lease::Command::Expire(_)) => {
                 let reason = "only the cluster expires leases";
                 return Err(
-                    Refusal::new(Check::Invalid, reason, "release the lease instead").into(),
+                    Refusal::new(Check::Invalid, reason, "release the lease instead").into()
                 );
             }
             Intent::Lease(command) => Ok((Plan::default(), Action::Lease(command.clone()))),
@@ -342,11 +328,7 @@ impl Catalog {
             Err(refusal) => return Err(refusal.into()),
         };
         let (seen, action) = (guard.seen, Box::new(action));
-        let request = Action::Request {
-            seen,
-            subjects,
-            action,
-        };
+        let request = Action::Request { seen, subjects, action };
         Ok(Prepared::Propose(plan, request.into()))
     }
 

@@ -94,10 +94,7 @@ impl Catalog {
 
     /// Gives the logs, which have no replicas yet, their founders and shards.
     fn place_restored(&mut self, sizes: &BTreeMap<GroupId, u64>) {
-        let health = Health {
-            sizes: sizes.clone(),
-            ..Health::default()
-        };
+        let health = Health { sizes: sizes.clone(), ..Health::default() };
         let mut placer = Placer::new(self, &health, &[], &[]);
         let wanted = BTreeMap::from_iter(self.wanted_counts());
         let mut placed: Vec<(GroupId, ShardId, _)> = Vec::new();
@@ -106,10 +103,7 @@ impl Catalog {
             placed.push((group, shard, voters));
         }
         // Only the catalog has a majority yet, so only it can move to better racks.
-        let voters = placer
-            .voters(CATALOG)
-            .len()
-            .min(placer.catalog_size().max(3));
+        let voters = placer.voters(CATALOG).len().min(placer.catalog_size().max(3));
         let voters = placer.resized(CATALOG, voters, None);
         placer.set(CATALOG, &voters);
         placer.repair();

@@ -42,9 +42,7 @@ pub(super) fn changed(mut settings: Settings, changes: &SettingChanges) -> Setti
 
 fn size(settings: &Settings) -> usize {
     let pairs = settings.iter();
-    pairs
-        .map(|(name, value)| name.len() + value.len() + PAIR_OVERHEAD)
-        .sum()
+    pairs.map(|(name, value)| name.len() + value.len() + PAIR_OVERHEAD).sum()
 }
 
 impl Refusal {

@@ -47,11 +47,7 @@ fn push<T>(list: &mut VecDeque<T>, entry: T) {
 impl Stamps {
     /// Call this after the catalog has changed.
     pub fn record(&mut self, stamp: Stamp) {
-        if self
-            .history
-            .back()
-            .is_none_or(|last| last.seen != stamp.seen)
-        {
+        if self.history.back().is_none_or(|last| last.seen != stamp.seen) {
             push(&mut self.history, stamp);
         }
     }
@@ -67,15 +63,9 @@ impl Stamps {
         let stamp = retry.map(|(_, stamp)| *stamp).unwrap_or_else(|| {
             let before = self.history.iter().rev().find(|it| it.now < sent_after);
             let seen = before.map_or(0, |it| it.seen);
-            Stamp {
-                seen,
-                now: sent_after,
-            }
+            Stamp { seen, now: sent_after }
         });
-        Guard {
-            seen: stamp.seen,
-            deadline: stamp.now.after(STAMP_LIFETIME),
-        }
+        Guard { seen: stamp.seen, deadline: stamp.now.after(STAMP_LIFETIME) }
     }
 
     /// Turns a failure into one that the client understands, and prepares for its retry.

@@ -365,11 +365,7 @@ impl Catalog {
     fn state_of(&self, id: NodeId) -> MemberState {
         match &self.members[&id] {
             _ if self.is_leaving(id) => MemberState::Leaving,
-            _ if self
-                .running
-                .as_ref()
-                .is_some_and(|it| it.adding.contains(&id)) =>
-            {
+            _ if self.running.as_ref().is_some_and(|it| it.adding.contains(&id)) => {
                 MemberState::Learner
             }
             member if member.is_joining => MemberState::Joining,

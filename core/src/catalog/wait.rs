@@ -53,9 +53,7 @@ impl Catalog {
             }
         }
         let causes = causes.into_iter().take(WAIT_COUNT_MAX);
-        causes
-            .map(|(cause, logs)| self.describe(&cause, &listed(logs)))
-            .collect()
+        causes.map(|(cause, logs)| self.describe(&cause, &listed(logs))).collect()
     }
 
     /// A move needs its learners, its leader, and majorities of the old and the new voters.
@@ -73,10 +71,7 @@ impl Catalog {
             .into_iter()
             .filter_map(|node| Some(Cause::Obstacle(node, judge(node).err()?)))
             .chain(leader.is_none().then_some(Cause::NoLeader))
-            .chain(
-                self.awaits_lost_blocks(group, health)
-                    .then_some(Cause::LostBlocks),
-            )
+            .chain(self.awaits_lost_blocks(group, health).then_some(Cause::LostBlocks))
             .collect();
         if causes.is_empty() {
             let has_begun = self.topology.logs[&group].voters == self.target_of(group);
@@ -113,11 +108,9 @@ impl Catalog {
         let (cause, node, text) = match *cause {
             Cause::Obstacle(node, ref it) => (it.code(), Some(node), self.clause(it)),
             Cause::NoLeader => ("no_leader", None, format!("a leader of {logs}")),
-            Cause::LostBlocks => (
-                "lost_blocks",
-                None,
-                format!("blocks of {logs} that no running node has"),
-            ),
+            Cause::LostBlocks => {
+                ("lost_blocks", None, format!("blocks of {logs} that no running node has"))
+            }
             Cause::Creating(node) => ("creating", Some(node), format!(" to create {logs}")),
             Cause::CatchingUp(node) => {
                 ("catching_up", Some(node), format!(" to catch up on {logs}"))

@@ -73,10 +73,7 @@ pub struct AbortSearch {
 
 impl Section {
     fn at(offset: u64) -> Self {
-        Self {
-            offsets: offset..offset,
-            markers: Vec::new(),
-        }
+        Self { offsets: offset..offset, markers: Vec::new() }
     }
 
     fn cost(&self) -> usize {
@@ -280,11 +277,7 @@ mod tests {
 
         fn write(&mut self, producer: u64) {
             if self.state.of(producer).is_none() {
-                let transaction = OpenTransaction {
-                    producer,
-                    epoch: 0,
-                    first_offset: self.end(),
-                };
+                let transaction = OpenTransaction { producer, epoch: 0, first_offset: self.end() };
                 (self.state).apply(&Step::Begin(Ticket::default(), transaction));
             }
             self.entries.push(Ok((producer, true)));
@@ -345,9 +338,7 @@ mod tests {
                     continue;
                 }
                 let readable = self.damaged.start.checked_sub(offset).filter(|it| *it > 0);
-                let count = readable
-                    .unwrap_or(u64::MAX)
-                    .min(size.div_ceil(ENTRY_SIZE).into());
+                let count = readable.unwrap_or(u64::MAX).min(size.div_ceil(ENTRY_SIZE).into());
                 assert!(search.on_read(&self.outline(offset, count), cache));
                 cost += READ_COST + count;
             }
@@ -385,9 +376,7 @@ mod tests {
     fn damage_stops_no_fetch_whose_transactions_end_outside_it() {
         let (rng, mut log) = (&mut Rng::new(1), Log::default());
         let ends = [(); 3].map(|()| {
-            log.churn(rng, 1000, |log, _| {
-                log.entries.push(Ok((100 + log.end(), true)))
-            });
+            log.churn(rng, 1000, |log, _| log.entries.push(Ok((100 + log.end(), true))));
             log.write(0);
             log.close(0, true);
             log.end()

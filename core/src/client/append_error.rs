@@ -110,8 +110,7 @@ impl AppendError {
 
     /// The nearest outcome of a plain append.
     pub fn outcome(&self) -> Outcome {
-        self.reason()
-            .map_or(Outcome::Unknown, Outcome::NotCommitted)
+        self.reason().map_or(Outcome::Unknown, Outcome::NotCommitted)
     }
 
     pub(super) fn reason(&self) -> Option<NotCommittedReason> {
@@ -142,11 +141,7 @@ impl AppendError {
 pub fn check_batch(messages: &[Message]) -> Result<(usize, bool), AppendError> {
     let (mut size, mut is_large) = (0, false);
     for message in messages {
-        if message
-            .key
-            .as_ref()
-            .is_some_and(|key| key.len() > KEY_SIZE_MAX)
-        {
+        if message.key.as_ref().is_some_and(|key| key.len() > KEY_SIZE_MAX) {
             return Err(AppendError::KeyTooLarge);
         }
         if message.headers_size() > HEADERS_SIZE_MAX {
@@ -156,9 +151,7 @@ pub fn check_batch(messages: &[Message]) -> Result<(usize, bool), AppendError> {
         size += RECORD_PREFIX_SIZE + message.size();
     }
     if is_large && size > RECORD_PREFIX_SIZE + LARGE_RECORD_SIZE_MAX {
-        return Err(AppendError::NotCommitted(
-            NotCommittedReason::RecordTooLarge,
-        ));
+        return Err(AppendError::NotCommitted(NotCommittedReason::RecordTooLarge));
     }
     match (is_large || size <= APPEND_PAYLOAD_SIZE_MAX) && messages.len() <= APPEND_RECORD_COUNT_MAX
     {
@@ -197,20 +190,18 @@ impl fmt::Display for AppendError {
                 f,
                 "the log has accepted a later step, from the coordinator with token {token}"
             ),
-            Self::TooManyTransactions => write!(
-                f,
-                "a log has at most {LOG_TRANSACTION_COUNT_MAX} open transactions"
-            ),
+            Self::TooManyTransactions => {
+                write!(f, "a log has at most {LOG_TRANSACTION_COUNT_MAX} open transactions")
+            }
             Self::EmptyBatch => f.write_str("the batch has no record"),
             Self::BatchTooLarge => write!(
                 f,
                 "a batch holds at most {APPEND_PAYLOAD_SIZE_MAX} bytes and {APPEND_RECORD_COUNT_MAX} records"
             ),
             Self::KeyTooLarge => write!(f, "a key exceeds the limit of {KEY_SIZE_MAX} bytes"),
-            Self::HeadersTooLarge => write!(
-                f,
-                "a record's headers exceed the limit of {HEADERS_SIZE_MAX} bytes"
-            ),
+            Self::HeadersTooLarge => {
+                write!(f, "a record's headers exceed the limit of {HEADERS_SIZE_MAX} bytes")
+            }
             Self::NotCommitted(reason) => write!(f, "not committed: {reason}"),
             Self::Unknown(_) => {
                 f.write_str("the request was not confirmed, and may have taken effect")

@@ -29,11 +29,7 @@ pub(super) enum Claim {
 
 impl Claim {
     pub(super) fn new(is_named: bool) -> Self {
-        if is_named {
-            Self::NeedsEnd(None)
-        } else {
-            Self::Confirmed
-        }
+        if is_named { Self::NeedsEnd(None) } else { Self::Confirmed }
     }
 
     /// How many appends may be in flight. The first goes alone, because one behind it could
@@ -76,11 +72,7 @@ impl Claim {
             mode: ReadMode::Linearizable.code(),
         };
         rpc.send(leader, &body, effects);
-        *outstanding = Some(Attempt {
-            connection: leader,
-            request,
-            sent: now,
-        });
+        *outstanding = Some(Attempt { connection: leader, request, sent: now });
     }
 
     pub(super) fn abandon_request(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {
@@ -98,9 +90,7 @@ impl Claim {
             *self = Self::NeedsEnd(None);
             return Some(RETRY_PAUSE);
         }
-        *self = Self::Unconfirmed {
-            end: reply.end_offset.to_native(),
-        };
+        *self = Self::Unconfirmed { end: reply.end_offset.to_native() };
         None
     }
 
@@ -115,14 +105,13 @@ impl Claim {
                 result
             }
             AppendResult::Committed { .. }
-            | AppendResult::NotCommitted {
-                reason: Reason::WindowPassed,
-                ..
-            } => AppendResult::NotCommitted {
-                reason: Reason::Fenced,
-                retry_after: Nanos(0),
-                detail: 0,
-            },
+            | AppendResult::NotCommitted { reason: Reason::WindowPassed, .. } => {
+                AppendResult::NotCommitted {
+                    reason: Reason::Fenced,
+                    retry_after: Nanos(0),
+                    detail: 0,
+                }
+            }
             AppendResult::NotCommitted { .. }
             | AppendResult::Unknown
             | AppendResult::Continue(_)

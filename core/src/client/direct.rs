@@ -57,26 +57,19 @@ impl Direct {
     }
 
     pub(super) fn push(&mut self, group: GroupId, waiting: Waiting, first: Sequencing) {
-        self.list
-            .push_back(Sealed::new(group, first, [waiting].into(), 0, 0));
+        self.list.push_back(Sealed::new(group, first, [waiting].into(), 0, 0));
     }
 
     pub(super) fn abandon_attempts(&mut self, is_lost: impl Fn(ConnectionId) -> bool) {
         for sealed in self.list.iter_mut().take(WINDOW) {
-            sealed.is_uncertain |= sealed
-                .current
-                .take_if(|it| is_lost(it.connection))
-                .is_some();
+            sealed.is_uncertain |= sealed.current.take_if(|it| is_lost(it.connection)).is_some();
         }
     }
 
     /// The earlier requests of the same producer, nearest first.
     fn before(&self, at: usize) -> impl Iterator<Item = &Sealed> {
         let producer = self.list[at].receipt.first.producer;
-        self.list
-            .range(..at)
-            .rev()
-            .filter(move |it| it.receipt.first.producer == producer)
+        self.list.range(..at).rev().filter(move |it| it.receipt.first.producer == producer)
     }
 
     pub(super) fn send(
@@ -106,13 +99,7 @@ impl Direct {
             if !sealed.is_uncertain {
                 (sealed.offset_min, sealed.receipt.from) = (self.end, self.end);
             }
-            sealed.send(
-                now,
-                leader,
-                Purpose::Direct(sealed.receipt.group),
-                rpc,
-                effects,
-            );
+            sealed.send(now, leader, Purpose::Direct(sealed.receipt.group), rpc, effects);
         }
     }
 
@@ -138,11 +125,7 @@ impl Direct {
                 (self.committed_term, self.last_reason) =
                     (self.committed_term.max(reply.term), None);
                 sealed.resolve(
-                    Outcome::Committed {
-                        offset,
-                        term: reply.term.0,
-                        durability,
-                    },
+                    Outcome::Committed { offset, term: reply.term.0, durability },
                     effects,
                 );
                 self.pop_resolved();
@@ -157,11 +140,7 @@ impl Direct {
                 return Advice::Serving;
             }
             AppendResult::Refused(error) => error,
-            AppendResult::NotCommitted {
-                reason,
-                retry_after,
-                detail,
-            } => {
+            AppendResult::NotCommitted { reason, retry_after, detail } => {
                 let mut retry = |advice| {
                     self.last_reason = Some(reason);
                     advice
@@ -179,9 +158,7 @@ impl Direct {
                         return retry(Advice::Serving);
                     }
                     Reason::SequenceGap => AppendError::SequenceGap { expected: detail },
-                    Reason::Fenced => AppendError::StaleEpoch {
-                        newest: detail as u32,
-                    },
+                    Reason::Fenced => AppendError::StaleEpoch { newest: detail as u32 },
                     Reason::WindowPassed => AppendError::SequenceTooOld,
                     Reason::UnknownLog | Reason::RecordTooLarge | Reason::Malformed => {
                         AppendError::NotCommitted(sealed.explain(reason))
@@ -225,26 +202,15 @@ impl Direct {
 
     pub(super) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
         let error = AppendError::NotCommitted(self.last_reason.unwrap_or(Reason::NotLeader));
-        self.fail_while(
-            |it| expiry.of(it.since, it.extra_time) <= now,
-            error,
-            effects,
-        );
+        self.fail_while(|it| expiry.of(it.since, it.extra_time) <= now, error, effects);
     }
 
     pub(super) fn next_timer(&self, now: Nanos, expiry: Expiry) -> Option<Nanos> {
         let expiry = (self.list.front()).map(|it| expiry.of(it.since, it.extra_time))?;
-        Some(if self.resend_at > now {
-            expiry.min(self.resend_at)
-        } else {
-            expiry
-        })
+        Some(if self.resend_at > now { expiry.min(self.resend_at) } else { expiry })
     }
 
     pub(super) fn oldest_sent(&self) -> Option<Nanos> {
-        self.list
-            .iter()
-            .take(WINDOW)
-            .find_map(|it| Some(it.current?.sent))
+        self.list.iter().take(WINDOW).find_map(|it| Some(it.current?.sent))
     }
 }

@@ -99,13 +99,9 @@ impl FetchedBlocks {
         let headers = self.slices.iter().flat_map(|slice| headers(slice));
         let mut headers = headers.filter(|it| it.record_count > 0);
         let first = headers.next()?;
-        let end = headers
-            .last()
-            .map_or(first.next_offset(), |it| it.next_offset());
-        (first.first_offset < end).then(|| Extent {
-            offsets: first.first_offset.0..end.0,
-            size: self.size() as u64,
-        })
+        let end = headers.last().map_or(first.next_offset(), |it| it.next_offset());
+        (first.first_offset < end)
+            .then(|| Extent { offsets: first.first_offset.0..end.0, size: self.size() as u64 })
     }
 
     /// Copies the blocks if they are slices of a shard's cache.
@@ -143,10 +139,7 @@ impl FetchedBlocks {
         }
         let records = blocks.iter().flat_map(|(block, slice)| {
             let wanted = block.records().filter(|(offset, _)| *offset >= from);
-            wanted.map(|(offset, bytes)| Record {
-                offset,
-                bytes: slice.slice_ref(bytes),
-            })
+            wanted.map(|(offset, bytes)| Record { offset, bytes: slice.slice_ref(bytes) })
         });
         Ok(records.collect())
     }
@@ -193,38 +186,25 @@ impl FetchedBlocks {
                     None => append.batch().map(|it| it.share(slice)),
                 };
                 if let Some(batch) = batch {
-                    parts.push(Part::Batch {
-                        offset,
-                        term,
-                        batch,
-                    });
+                    parts.push(Part::Batch { offset, term, batch });
                     continue;
                 }
                 if let Some(body) = body {
                     let all = (offset..).zip(append.messages_in(&body));
                     let wanted = all.filter(|it| it.0 >= from.0);
-                    let stored = wanted.map(|(offset, message)| StoredMessage {
-                        offset,
-                        term,
-                        message,
-                    });
+                    let stored =
+                        wanted.map(|(offset, message)| StoredMessage { offset, term, message });
                     parts.push(Part::Messages(stored.collect()));
                     continue;
                 }
-                let wanted = (offset..)
-                    .zip(append.messages())
-                    .filter(|it| it.0 >= from.0);
+                let wanted = (offset..).zip(append.messages()).filter(|it| it.0 >= from.0);
                 let mut messages = wanted.map(|(offset, message)| StoredMessage {
                     offset,
                     term,
                     message: message.share(slice),
                 });
                 if let Some(marker) = append.marker() {
-                    parts.extend(
-                        messages
-                            .next()
-                            .map(|it| Part::Marker(Box::new((marker, it)))),
-                    );
+                    parts.extend(messages.next().map(|it| Part::Marker(Box::new((marker, it)))));
                     continue;
                 }
                 match parts.last_mut() {
@@ -245,9 +225,7 @@ impl FetchedBlocks {
         timestamp: i64,
     ) -> Result<Option<(std::ops::Range<u64>, bool)>, BadBlocks> {
         let blocks = self.checked(group, from)?;
-        let first = blocks
-            .iter()
-            .find(|block| block.header().next_offset() > from);
+        let first = blocks.iter().find(|block| block.header().next_offset() > from);
         Ok(first.map(|block| {
             (
                 block.header().first_offset.0..block.header().next_offset().0,
@@ -283,13 +261,13 @@ impl FetchedBlocks {
     /// caller validates the blocks with [`records`](Self::records).
     pub fn marks(&self, from: Offset) -> impl Iterator<Item = BlockMark> {
         let headers = self.slices.iter().flat_map(|slice| headers(slice));
-        headers
-            .filter(move |header| header.record_count > 0 && header.next_offset() > from)
-            .map(|header| BlockMark {
+        headers.filter(move |header| header.record_count > 0 && header.next_offset() > from).map(
+            |header| BlockMark {
                 index: header.index,
                 sum: header.sum,
                 previous_sum: header.previous_sum,
-            })
+            },
+        )
     }
 }
 
@@ -325,9 +303,7 @@ fn check(
             let header = block.header();
             rest = &rest[header.size as usize..];
             if header.group != group {
-                return Err(BadBlocks::Foreign {
-                    group: header.group,
-                });
+                return Err(BadBlocks::Foreign { group: header.group });
             }
             if header.record_count == 0 {
                 // Only a backup has fragments between its blocks.
@@ -394,20 +370,12 @@ impl Part {
                 Self::Messages(messages) if all.is_empty() => all = messages,
                 Self::Messages(messages) => all.extend(messages),
                 Self::Marker(it) => all.push(it.1),
-                Self::Batch {
-                    offset,
-                    term,
-                    batch,
-                } => {
+                Self::Batch { offset, term, batch } => {
                     let wanted = (offset..).zip(batch.messages()).filter(|it| it.0 >= from);
                     all.extend(wanted.map(|(offset, message)| {
                         let headers = size_of_val(&message.headers[..]);
                         size += size_of::<StoredMessage>() + headers + message.size();
-                        StoredMessage {
-                            offset,
-                            term,
-                            message,
-                        }
+                        StoredMessage { offset, term, message }
                     }));
                 }
             }
@@ -560,10 +528,7 @@ mod tests {
         assert_eq!(read(&[at(10), at(14)], 10), misplaced(12, 14), "a gap");
         assert_eq!(read(&[at(10), at(10)], 10), misplaced(12, 10), "twice");
         let other = GroupId(8);
-        assert_eq!(
-            read(&[at(10), block(other, 12)], 10),
-            Err(BadBlocks::Foreign { group: other })
-        );
+        assert_eq!(read(&[at(10), block(other, 12)], 10), Err(BadBlocks::Foreign { group: other }));
         let mut damaged = at(10);
         damaged[100] ^= 1;
         assert!(matches!(read(&[damaged], 10), Err(BadBlocks::Unsound(_))));

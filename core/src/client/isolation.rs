@@ -60,12 +60,7 @@ impl Outline {
             let offsets = first..first + u64::from(append.header.record_count);
             // Only a Kafka batch without a stub says whether it is in a transaction.
             let may_abort = (append.batch()).is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
-            outline.push(
-                append.header.producer.0,
-                offsets,
-                may_abort,
-                append.marker(),
-            );
+            outline.push(append.header.producer.0, offsets, may_abort, append.marker());
         }
         outline
     }

@@ -103,9 +103,7 @@ impl Log {
         let shard = self.shard;
         let leader = self.route.leader();
         let connection = leader.and_then(|leader| cx.session.open(leader, shard));
-        self.progress_at = connection
-            .and_then(|it| cx.rpc.awaiting_since(it))
-            .unwrap_or_default();
+        self.progress_at = connection.and_then(|it| cx.rpc.awaiting_since(it)).unwrap_or_default();
         let request_count = connection.map_or(0, |_| cx.rpc.unanswered_count() as u64);
         self.delay = Nanos(request_count * DELAY_PER_REQUEST.0).min(DELAY_MAX);
         if let Some(connection) = connection {
@@ -145,10 +143,7 @@ impl Log {
     }
 
     fn expiry(&self, cx: &Context<'_>) -> Expiry {
-        Expiry {
-            timeout: cx.append_timeout,
-            abandoned_below: self.abandoned_below,
-        }
+        Expiry { timeout: cx.append_timeout, abandoned_below: self.abandoned_below }
     }
 
     fn expire(&mut self, now: Nanos, cx: &mut Context<'_>) {
@@ -306,8 +301,7 @@ impl Log {
     pub(super) fn on_denied(&mut self, connection: ConnectionId, effects: &mut Effects) {
         self.route.on_probe_ended(connection);
         self.producer.on_denied(effects);
-        self.direct
-            .fail_while(|_| true, AppendError::Denied, effects);
+        self.direct.fail_while(|_| true, AppendError::Denied, effects);
         self.requests.deny_all(effects);
     }
 

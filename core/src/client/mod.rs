@@ -216,9 +216,9 @@ impl Client {
                 self.rpc.on_v2(connection);
                 self.session.on_settings(connection, settings);
             }
-            v2::Message::Changed(changed) => self
-                .session
-                .want_revision(changed.revision, Some(connection)),
+            v2::Message::Changed(changed) => {
+                self.session.want_revision(changed.revision, Some(connection))
+            }
             v2::Message::ClusterState(state) => {
                 self.rpc.on_v5(connection);
                 self.session.on_identity(connection, state.identity)
@@ -412,44 +412,25 @@ impl Client {
         match input {
             Input::Tick => {}
             Input::Connected { connection } => {
-                self.session
-                    .on_connected(connection, &mut self.rpc, effects);
+                self.session.on_connected(connection, &mut self.rpc, effects);
             }
             Input::Received { connection, frame } => {
                 self.on_received(now, connection, &frame, None, effects);
             }
             Input::Closed { connection, fault } => self.forget(now, connection, &fault, effects),
-            Input::Append {
-                group,
-                token,
-                since,
-                records,
-            } => self.submit(
-                now,
-                group,
-                (token, since, since),
-                records,
-                Options::default(),
-                effects,
-            ),
-            Input::Fetch {
-                group,
-                token,
-                request,
-            } => self.fetch(now, group, token, request, (Isolation::None, 0), effects),
-            Input::Trim {
-                group,
-                token,
-                before,
-            } => self.trim(now, group, token, before, 0, effects),
+            Input::Append { group, token, since, records } => {
+                self.submit(now, group, (token, since, since), records, Options::default(), effects)
+            }
+            Input::Fetch { group, token, request } => {
+                self.fetch(now, group, token, request, (Isolation::None, 0), effects)
+            }
+            Input::Trim { group, token, before } => {
+                self.trim(now, group, token, before, 0, effects)
+            }
             Input::Transfer { group, token, to } => {
                 self.on_request_submitted(now, group, token, RequestKind::Transfer { to }, effects);
             }
-            Input::Survey {
-                token,
-                wish,
-                timeout,
-            } => {
+            Input::Survey { token, wish, timeout } => {
                 let session = &mut self.session;
                 let survey = Survey::new(now, token, wish, timeout, session, effects);
                 self.surveys.push(survey);
@@ -518,8 +499,7 @@ impl Client {
 
     fn drive_surveys(&mut self, now: Nanos, effects: &mut Effects) {
         let (session, rpc) = (&mut self.session, &mut self.rpc);
-        self.surveys
-            .retain_mut(|survey| !survey.drive(now, session, rpc, effects));
+        self.surveys.retain_mut(|survey| !survey.drive(now, session, rpc, effects));
     }
 
     // ---- connections

@@ -61,15 +61,9 @@ impl Outcome {
     /// The outcome of the record `count` places further on in the same append.
     pub fn further(self, count: u64) -> Self {
         match self {
-            Self::Committed {
-                offset,
-                term,
-                durability,
-            } => Self::Committed {
-                offset: offset.saturating_add(count),
-                term,
-                durability,
-            },
+            Self::Committed { offset, term, durability } => {
+                Self::Committed { offset: offset.saturating_add(count), term, durability }
+            }
             Self::NotCommitted(_) | Self::Unknown => self,
         }
     }
@@ -93,11 +87,7 @@ mod tests {
 
     #[test]
     fn committed_records_have_consecutive_offsets() {
-        let outcome = Outcome::Committed {
-            offset: 7,
-            term: 2,
-            durability: Durability::Quorum,
-        };
+        let outcome = Outcome::Committed { offset: 7, term: 2, durability: Durability::Quorum };
         assert_eq!(outcome.further(3).offset(), Some(10));
         assert_eq!(Outcome::Unknown.further(3), Outcome::Unknown);
         assert_eq!(Outcome::Unknown.offset(), None);

@@ -40,8 +40,7 @@ impl Pending {
 
     pub(super) fn put(&mut self, request: Box<Request>) {
         let key = request.key;
-        self.index
-            .extend(request.lists().map(|(list, at)| (list, at, key)));
+        self.index.extend(request.lists().map(|(list, at)| (list, at, key)));
         self.all.insert(key, request);
     }
 

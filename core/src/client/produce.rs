@@ -182,10 +182,7 @@ impl Producer {
     fn abandon_attempts(&mut self, is_abandoned: impl Fn(ConnectionId) -> bool) {
         self.claim.abandon_request(&is_abandoned);
         for sealed in &mut self.window {
-            if sealed
-                .current
-                .is_some_and(|current| is_abandoned(current.connection))
-            {
+            if sealed.current.is_some_and(|current| is_abandoned(current.connection)) {
                 sealed.current = None;
                 sealed.is_uncertain |= !bugs::is_on(Bug::LostAppendRenumbered);
             }
@@ -203,17 +200,13 @@ impl Producer {
         if now < self.resend_at || self.is_idle() {
             return;
         }
-        self.claim
-            .request_end(now, self.group, leader, rpc, effects);
+        self.claim.request_end(now, self.group, leader, rpc, effects);
         while self.may_send()
             && let Some(position) = self.next_to_send()
         {
             let sealed = &mut self.window[position];
             assert!(!sealed.resolved && sealed.current.is_none());
-            let id = AppendId {
-                epoch: self.epoch,
-                sequence: sealed.sequence,
-            };
+            let id = AppendId { epoch: self.epoch, sequence: sealed.sequence };
             if sealed.conditions == Conditions::NONE || rpc.is_v2(leader) {
                 sealed.send(now, leader, Purpose::Append(self.group, id), rpc, effects);
             } else {
@@ -260,13 +253,7 @@ impl Producer {
         {
             return false;
         }
-        let Some(&Waiting {
-            since,
-            conditions,
-            extra_time,
-            ..
-        }) = self.queue.front()
-        else {
+        let Some(&Waiting { since, conditions, extra_time, .. }) = self.queue.front() else {
             return false;
         };
         let (mut size, mut count) = (0, 0);

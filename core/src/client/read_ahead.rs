@@ -224,16 +224,10 @@ mod tests {
             (|_| (1, 600_000), 0.7),
             (|_| (1, 1_000_000), 0.9),
             (|_| (10_000, 1_000_000), 0.9),
-            (
-                |at| (1 + noise(at, 3_000), 100 + noise(at, 3_000) * 100),
-                0.9,
-            ),
+            (|at| (1 + noise(at, 3_000), 100 + noise(at, 3_000) * 100), 0.9),
             (|at| (1, 100 + noise(at, 200_000)), 0.7),
             // The size of the records changes a thousandfold, every 10 MiB.
-            (
-                |at| ([1, 1_000][(at / PAGE_SIZE / 10 % 2) as usize], 50_000),
-                0.2,
-            ),
+            (|at| ([1, 1_000][(at / PAGE_SIZE / 10 % 2) as usize], 50_000), 0.2),
         ];
         for (row, (block, used_min)) in rows.into_iter().enumerate() {
             // One fetch at a time would use 0.21 of the link.

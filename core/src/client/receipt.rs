@@ -77,10 +77,7 @@ impl Receipt {
     #[must_use]
     pub fn end_epoch(&self) -> Options {
         Options {
-            conditions: Conditions {
-                operation: Operation::EndEpoch,
-                ..Conditions::NONE
-            },
+            conditions: Conditions { operation: Operation::EndEpoch, ..Conditions::NONE },
             sequencing: self.first,
             ..Options::default()
         }
@@ -103,10 +100,8 @@ impl Receipt {
         fetched: &FetchedBlocks,
         found: &mut Resolution,
     ) -> Result<bool, BadBlocks> {
-        for append in fetched
-            .checked(self.group, Offset(self.from))?
-            .iter()
-            .flat_map(|block| block.appends())
+        for append in
+            fetched.checked(self.group, Offset(self.from))?.iter().flat_map(|block| block.appends())
         {
             let (header, wanted) = (append.header, self.first);
             self.from = append.first_offset.0 + u64::from(header.record_count);
@@ -134,11 +129,7 @@ impl Receipt {
 /// The text ends with a checksum, because a mistyped receipt would resolve to `NotCommitted`.
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Sequencing {
-            producer,
-            epoch,
-            sequence,
-        } = self.first;
+        let Sequencing { producer, epoch, sequence } = self.first;
         let text = format!(
             "{:x}-{producer:x}-{epoch:x}-{sequence:x}-{:x}-{:x}",
             self.group.0, self.count, self.from
@@ -151,23 +142,15 @@ impl FromStr for Receipt {
     type Err = InvalidReceipt;
 
     fn from_str(text: &str) -> Result<Self, InvalidReceipt> {
-        let mut fields = text
-            .split('-')
-            .map_while(|field| u64::from_str_radix(field, 16).ok());
+        let mut fields = text.split('-').map_while(|field| u64::from_str_radix(field, 16).ok());
         let mut next = || fields.next().ok_or(InvalidReceipt);
         let receipt = Self {
             group: GroupId(next()? as u32),
-            first: Sequencing {
-                producer: next()?,
-                epoch: next()? as u32,
-                sequence: next()?,
-            },
+            first: Sequencing { producer: next()?, epoch: next()? as u32, sequence: next()? },
             count: next()?,
             from: next()?,
         };
-        (receipt.to_string() == text)
-            .then_some(receipt)
-            .ok_or(InvalidReceipt)
+        (receipt.to_string() == text).then_some(receipt).ok_or(InvalidReceipt)
     }
 }
 
@@ -187,11 +170,7 @@ mod tests {
     fn any_typo_in_a_receipt_is_refused() {
         let receipt = Receipt {
             group: GroupId(3),
-            first: Sequencing {
-                producer: u64::MAX,
-                epoch: 2,
-                sequence: 40,
-            },
+            first: Sequencing { producer: u64::MAX, epoch: 2, sequence: 40 },
             count: 5,
             from: 900,
         };
@@ -200,11 +179,7 @@ mod tests {
         for at in 0..text.len() {
             for other in ["", "0", "7", "-", "é"] {
                 let changed = [&text[..at], other, &text[at + 1..]].concat();
-                assert_eq!(
-                    changed.parse::<Receipt>().is_ok(),
-                    changed == text,
-                    "{changed}"
-                );
+                assert_eq!(changed.parse::<Receipt>().is_ok(), changed == text, "{changed}");
             }
         }
     }

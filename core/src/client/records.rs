@@ -34,10 +34,7 @@ pub struct RecordTooLarge {
 impl fmt::Display for RecordTooLarge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let size = self.size;
-        write!(
-            f,
-            "record of {size} bytes exceeds the limit of {RECORD_SIZE_MAX}"
-        )
+        write!(f, "record of {size} bytes exceeds the limit of {RECORD_SIZE_MAX}")
     }
 }
 
@@ -58,13 +55,8 @@ pub struct Records {
 impl Records {
     /// For an operation without records.
     #[doc(hidden)]
-    pub const NONE: Self = Self {
-        chunks: Vec::new(),
-        only_chunk: None,
-        size: 0,
-        record_count: 0,
-        fragments: None,
-    };
+    pub const NONE: Self =
+        Self { chunks: Vec::new(), only_chunk: None, size: 0, record_count: 0, fragments: None };
 
     pub(super) fn of_stub(
         chunks: Vec<Bytes>,
@@ -114,9 +106,7 @@ impl Records {
     /// The framed bytes in order.
     #[must_use]
     pub fn chunks(&self) -> &[Bytes] {
-        self.only_chunk
-            .as_ref()
-            .map_or(&self.chunks, std::slice::from_ref)
+        self.only_chunk.as_ref().map_or(&self.chunks, std::slice::from_ref)
     }
 
     /// Adds the encoded bytes to a checksum.
@@ -169,10 +159,7 @@ impl RecordsBuilder {
         if size > RECORD_SIZE_MAX {
             return Err(RecordTooLarge { size });
         }
-        assert!(
-            self.has_room(size),
-            "the records exceed the limits of an append"
-        );
+        assert!(self.has_room(size), "the records exceed the limits of an append");
         self.push_message(Message::new(record));
         Ok(())
     }
@@ -224,13 +211,7 @@ impl RecordsBuilder {
         let (chunks, only_chunk) = match self.chunks.len() {
             0 => (Vec::new(), last),
             1 if last.is_none() => (Vec::new(), self.chunks.pop()),
-            _ => (
-                std::mem::take(&mut self.chunks)
-                    .into_iter()
-                    .chain(last)
-                    .collect(),
-                None,
-            ),
+            _ => (std::mem::take(&mut self.chunks).into_iter().chain(last).collect(), None),
         };
         let records = Records {
             chunks,
@@ -308,12 +289,7 @@ mod tests {
         assert_eq!(joined(&records), expected);
         assert_eq!(records.size(), expected.len());
         assert_eq!(records.record_count(), 3);
-        assert!(
-            records
-                .chunks()
-                .iter()
-                .any(|c| c.as_ptr() == large.as_ptr())
-        );
+        assert!(records.chunks().iter().any(|c| c.as_ptr() == large.as_ptr()));
     }
 
     #[test]

@@ -64,10 +64,7 @@ impl Client {
                 self.on_denied(now, connection, reply.request.to_native(), None, effects)
             }
             Wire::FetchReply(reply) => {
-                let payload = FetchPayload {
-                    received: frame.payload(),
-                    shared,
-                };
+                let payload = FetchPayload { received: frame.payload(), shared };
                 self.on_fetch_reply(now, source, reply, payload, effects)
             }
             Wire::TransferReply(reply) => {
@@ -219,8 +216,7 @@ impl Client {
                 // This node has no replica, or only the leader can answer. No connected node may do better.
                 let is_refused = body.outcome == FetchOutcome::NotLeader.code();
                 if let Some(holder) = hint.filter(|_| is_refused && advice == Advice::None) {
-                    self.session
-                        .want(now, holder, self.session.shard_of(group), effects);
+                    self.session.want(now, holder, self.session.shard_of(group), effects);
                 }
                 group
             }
@@ -242,10 +238,7 @@ impl Client {
     ) -> Option<()> {
         let group = match self.rpc.take_request(now, connection, RequestId(request)) {
             Some(Purpose::Request(group, token)) => {
-                self.logs
-                    .get_mut(&group)?
-                    .requests
-                    .refuse(token, AppendError::Denied, effects);
+                self.logs.get_mut(&group)?.requests.refuse(token, AppendError::Denied, effects);
                 group
             }
             Some(Purpose::Probe(group)) => {

@@ -91,10 +91,7 @@ impl fmt::Display for AskError {
                 write!(f, "the offset is past the end of the log ({end_offset})")
             }
             Self::Trimmed { first_offset } => {
-                write!(
-                    f,
-                    "the offset was trimmed: the log starts at offset {first_offset}"
-                )
+                write!(f, "the offset was trimmed: the log starts at offset {first_offset}")
             }
             Self::Damaged => f.write_str("the records are corrupt on every node that was tried"),
             Self::NotVoter => f.write_str("the node is not a voter of this log"),
@@ -127,18 +124,9 @@ pub(super) enum RequestKind {
 impl RequestKind {
     fn failed(&self, token: u64, error: AskError) -> Effect {
         match self {
-            Self::Fetch(..) => Effect::Fetched {
-                token,
-                result: Err(error),
-            },
-            Self::Transfer { .. } => Effect::Transferred {
-                token,
-                result: Err(error),
-            },
-            Self::Trim { .. } => Effect::Trimmed {
-                token,
-                result: Err(error),
-            },
+            Self::Fetch(..) => Effect::Fetched { token, result: Err(error) },
+            Self::Transfer { .. } => Effect::Transferred { token, result: Err(error) },
+            Self::Trim { .. } => Effect::Trimmed { token, result: Err(error) },
         }
     }
 }
@@ -200,10 +188,7 @@ impl Request {
         };
         let lost = self.lost_blocks.as_ref().map(|it| match due {
             Some(_) => (List::Lost, overdue),
-            None => (
-                List::Lost,
-                self.not_before.max(it.tried_at.after(REPAIR_PAUSE)),
-            ),
+            None => (List::Lost, self.not_before.max(it.tried_at.after(REPAIR_PAUSE))),
         });
         let expiring = Some((List::Expiring, overdue.min(self.deadline)));
         let redirected = self.is_redirected.then_some((List::Redirected, Nanos(0)));
@@ -387,9 +372,7 @@ impl Requests {
                 self.pending.put(pending);
                 continue;
             };
-            let request = rpc
-                .register(now, connection, Purpose::Request(group, pending.token()))
-                .0;
+            let request = rpc.register(now, connection, Purpose::Request(group, pending.token())).0;
             let group = group.0;
             let mut due = now;
             match pending.kind {
@@ -414,32 +397,20 @@ impl Requests {
                         mode: match mode {
                             ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
                             _ => mode.code(),
-                        } | if rpc.is_v2(connection) {
-                            MODE_ATTRIBUTES
-                        } else {
-                            0
-                        },
+                        } | if rpc.is_v2(connection) { MODE_ATTRIBUTES } else { 0 },
                     };
                     rpc.send_fetch(connection, &body, (isolation, reader), effects);
                     let first = pending.unanswered.filter(|it| it.connection == connection);
                     pending.unanswered = first.or(Some(Attempt { connection, due }));
                 }
                 RequestKind::Transfer { to } => {
-                    let body = Transfer {
-                        request,
-                        to: to.0,
-                        group,
-                    };
+                    let body = Transfer { request, to: to.0, group };
                     rpc.send(connection, &body, effects);
                 }
                 RequestKind::Trim { before, fence } => {
                     let body = TrimRequest {
                         request,
-                        before: if pending.is_within_log {
-                            before.0
-                        } else {
-                            TRIM_PROBE.0
-                        },
+                        before: if pending.is_within_log { before.0 } else { TRIM_PROBE.0 },
                         group,
                     };
                     rpc.send_trim(connection, &body, fence, effects);

@@ -227,8 +227,7 @@ impl Route {
     }
 
     fn elapsed(&self, now: Nanos) -> Nanos {
-        self.outage
-            .map_or(Nanos(0), |outage| now.since(outage.since))
+        self.outage.map_or(Nanos(0), |outage| now.since(outage.since))
     }
 
     /// When the leader counts as silent, if its oldest unanswered request was sent at `sent`.
@@ -346,11 +345,7 @@ mod tests {
         route.on_report(ms(2), B, Term(9), RoleReport::NotLeader(None));
         assert_eq!(route.leader(), Some(A));
         route.on_report(ms(3), B, Term(4), RoleReport::NotLeader(Some(B)));
-        assert_eq!(
-            route.leader(),
-            Some(A),
-            "a hint that names its sender is ignored"
-        );
+        assert_eq!(route.leader(), Some(A), "a hint that names its sender is ignored");
     }
 
     #[test]
@@ -374,12 +369,7 @@ mod tests {
         assert_eq!(route.leader(), Some(A));
         assert!(route.take_probe(ms(1_100), &mut jitter).is_some());
         assert_eq!(route.leader(), None);
-        assert!(route.on_report(
-            ms(1_101),
-            NodeId(3),
-            Term(6),
-            RoleReport::NotLeader(Some(B))
-        ));
+        assert!(route.on_report(ms(1_101), NodeId(3), Term(6), RoleReport::NotLeader(Some(B))));
     }
 
     #[test]

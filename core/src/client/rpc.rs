@@ -217,8 +217,7 @@ impl Rpc {
         if self.scratch.capacity() < 512 {
             self.scratch = BytesMut::with_capacity(SCRATCH_SIZE);
         }
-        self.writer
-            .write_with_payload(body, claim, &mut self.scratch);
+        self.writer.write_with_payload(body, claim, &mut self.scratch);
     }
 
     fn send_written(
@@ -227,11 +226,7 @@ impl Rpc {
         payload: Vec<Bytes>,
         effects: &mut Effects,
     ) {
-        effects.push(Effect::Send {
-            connection,
-            head: self.scratch.split().freeze(),
-            payload,
-        });
+        effects.push(Effect::Send { connection, head: self.scratch.split().freeze(), payload });
     }
 
     /// Records a fetch reply in the connection's round trip and flow. Call it before `take_request`.
@@ -239,10 +234,7 @@ impl Rpc {
         let Some(&(connection, purpose, sent_at)) = self.outstanding.get(&request) else {
             return;
         };
-        let shortest = self
-            .round_trips
-            .entry(connection)
-            .or_insert(Nanos(u64::MAX));
+        let shortest = self.round_trips.entry(connection).or_insert(Nanos(u64::MAX));
         *shortest = now.since(sent_at).min(*shortest);
         if let Purpose::Request(..) = purpose
             && let Some(at) = self.position(connection)
@@ -259,10 +251,7 @@ impl Rpc {
     }
 
     pub(super) fn round_trip(&self, connection: ConnectionId) -> Nanos {
-        self.round_trips
-            .get(&connection)
-            .copied()
-            .unwrap_or_default()
+        self.round_trips.get(&connection).copied().unwrap_or_default()
     }
 
     pub(super) fn flow(&self, connection: ConnectionId) -> Flow {
@@ -300,16 +289,10 @@ impl Rpc {
     #[cfg(test)]
     pub(super) fn assert_counts(&self) {
         let all = || self.outstanding.values();
-        assert_eq!(
-            self.append_count,
-            all().filter(|it| it.1.is_append()).count()
-        );
+        assert_eq!(self.append_count, all().filter(|it| it.1.is_append()).count());
         let mut counts = IdMap::<_, usize>::default();
         all().for_each(|it| *counts.entry(it.0).or_default() += 1);
-        let kept = self
-            .awaiting
-            .iter()
-            .map(|it| (it.connection, it.request_count));
+        let kept = self.awaiting.iter().map(|it| (it.connection, it.request_count));
         assert_eq!(counts, kept.collect());
     }
 
@@ -351,9 +334,7 @@ impl Rpc {
             |it| matches!(it.1, Purpose::Append(to, _) | Purpose::Direct(to) if to == group),
         );
         let is_silent = |at: usize| self.awaiting[at].still_since.after(silence) <= now;
-        (appends.map(|it| it.0))
-            .filter(|it| self.position(*it).is_some_and(is_silent))
-            .min()
+        (appends.map(|it| it.0)).filter(|it| self.position(*it).is_some_and(is_silent)).min()
     }
 
     /// The earliest time since which a connection with outstanding requests has made no progress.

@@ -78,10 +78,7 @@ impl Sealed {
         Self {
             sequence: first.sequence,
             record_count,
-            payload: PayloadClaim {
-                size,
-                sum: sum.value(),
-            },
+            payload: PayloadClaim { size, sum: sum.value() },
             conditions: parts[0].conditions,
             receipt: Receipt {
                 group,
@@ -127,11 +124,7 @@ impl Sealed {
         effects: &mut Effects,
     ) {
         let request = rpc.register(now, connection, purpose);
-        let Sequencing {
-            producer,
-            epoch,
-            sequence,
-        } = self.receipt.first;
+        let Sequencing { producer, epoch, sequence } = self.receipt.first;
         let mut body = Append {
             request: request.0,
             producer,
@@ -162,20 +155,9 @@ impl Sealed {
             oldest_us: micros(self.since),
             newest_us: micros(self.parts[self.parts.len() - 1].until),
         };
-        rpc.send_with_payload(
-            connection,
-            &body,
-            (&conditions, waited),
-            claim,
-            payload,
-            effects,
-        );
+        rpc.send_with_payload(connection, &body, (&conditions, waited), claim, payload, effects);
         self.was_sent = true;
-        self.current = Some(Attempt {
-            connection,
-            request,
-            sent: now,
-        });
+        self.current = Some(Attempt { connection, request, sent: now });
     }
 
     /// Ends with `error`, or as unknown if an attempt may be stored. Returns whether it is absent.
@@ -208,13 +190,7 @@ impl Sealed {
             let unknown =
                 || AppendError::Unknown((count > 0).then(|| self.receipt.part(before, count)));
             let error = error.or_else(|| (outcome == Outcome::Unknown).then(unknown));
-            effects.push_with_error(
-                Effect::Appended {
-                    token: part.token,
-                    outcome,
-                },
-                error,
-            );
+            effects.push_with_error(Effect::Appended { token: part.token, outcome }, error);
             before += count;
         }
         // Frees the payload: a resolved append may stay in the window for a while.
@@ -269,9 +245,6 @@ impl Reply {
             },
             code::Outcome::Unknown => AppendResult::Unknown,
         };
-        Some(Self {
-            result,
-            term: Term(body.term.to_native()),
-        })
+        Some(Self { result, term: Term(body.term.to_native()) })
     }
 }

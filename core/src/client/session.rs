@@ -46,7 +46,9 @@ pub(super) const STUCK_AFTER: Nanos = Nanos::from_millis(1_000);
 #[derive(Debug)]
 enum State {
     /// No connection; not dialled before `retry_at`.
-    Closed { retry_at: Nanos },
+    Closed {
+        retry_at: Nanos,
+    },
     /// Connecting, or waiting for the welcome. `greeted` is set once the hello is sent.
     Opening {
         connection: ConnectionId,
@@ -224,10 +226,7 @@ impl Session {
 
     /// An open connection to a shard of a node.
     pub(super) fn open(&self, node: NodeId, shard: ShardId) -> Option<ConnectionId> {
-        let mut there = self
-            .endpoints
-            .iter()
-            .filter(|endpoint| endpoint.leads_to(node, shard));
+        let mut there = self.endpoints.iter().filter(|endpoint| endpoint.leads_to(node, shard));
         there.find_map(Endpoint::open)
     }
 
@@ -259,9 +258,7 @@ impl Session {
     }
 
     pub(super) fn has_open(&self) -> bool {
-        self.endpoints
-            .iter()
-            .any(|endpoint| endpoint.open().is_some())
+        self.endpoints.iter().any(|endpoint| endpoint.open().is_some())
     }
 
     /// The known nodes, in the order of the cluster's list.
@@ -279,10 +276,7 @@ impl Session {
 
     /// The last fault of each address that was tried and has no open connection.
     pub(super) fn faults(&self) -> Vec<(String, LinkFault)> {
-        let closed = self
-            .endpoints
-            .iter()
-            .filter(|endpoint| endpoint.open().is_none());
+        let closed = self.endpoints.iter().filter(|endpoint| endpoint.open().is_none());
         let faults = closed.filter_map(|p| Some((p.address.clone(), p.fault.clone()?)));
         faults.collect()
     }
@@ -294,9 +288,7 @@ impl Session {
     /// The targets of a survey: every node once, or the configured addresses while no node is known.
     pub(super) fn survey_targets(&self) -> Vec<(usize, Option<NodeId>, String)> {
         let Some(cluster) = &self.cluster else {
-            return (0..self.endpoints.len())
-                .map(|at| (at, None, String::new()))
-                .collect();
+            return (0..self.endpoints.len()).map(|at| (at, None, String::new())).collect();
         };
         let endpoints = cluster.nodes.iter().filter_map(|node| {
             let at = self.best_endpoint(node.id, ShardId(0))?;
@@ -329,10 +321,7 @@ impl Session {
                 // The address that is known to work is dialled first.
                 let retry_at = Nanos(endpoint.open().is_none().into());
                 let endpoint = Endpoint::new(endpoint.address.clone(), Some(node), shard);
-                self.endpoints.push(Endpoint {
-                    state: State::Closed { retry_at },
-                    ..endpoint
-                });
+                self.endpoints.push(Endpoint { state: State::Closed { retry_at }, ..endpoint });
             }
         }
         let Some(best) = self.best_endpoint(node, shard) else {
@@ -385,15 +374,9 @@ impl Session {
         }
         let connection = ConnectionId(self.next_connection);
         self.next_connection += 1;
-        endpoint.state = State::Opening {
-            connection,
-            deadline: now.after(GREETING_TIMEOUT),
-            greeted: false,
-        };
-        effects.push(Effect::Connect {
-            connection,
-            address: endpoint.address.clone(),
-        });
+        endpoint.state =
+            State::Opening { connection, deadline: now.after(GREETING_TIMEOUT), greeted: false };
+        effects.push(Effect::Connect { connection, address: endpoint.address.clone() });
     }
 
     /// Sends the hello on a connection that has just opened.
@@ -450,9 +433,8 @@ impl Session {
             endpoint.failing_since = None;
         }
         let since = *endpoint.failing_since.get_or_insert(now);
-        endpoint.state = State::Closed {
-            retry_at: now.after(backoff(now.since(since), &mut self.jitter)),
-        };
+        endpoint.state =
+            State::Closed { retry_at: now.after(backoff(now.since(since), &mut self.jitter)) };
         (endpoint.settings, endpoint.held, endpoint.identity) = (None, None, 0);
         endpoint.fault = Some(fault);
         true
@@ -467,11 +449,7 @@ impl Session {
 
     /// Adds gossiped addresses of known nodes. Their other addresses stay in use.
     pub(super) fn on_addresses(&mut self, connection: ConnectionId, addresses: Addresses) {
-        if !self
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.open() == Some(connection))
-        {
+        if !self.endpoints.iter().any(|endpoint| endpoint.open() == Some(connection)) {
             return;
         }
         for moved in addresses.nodes {
@@ -481,8 +459,7 @@ impl Session {
                 && !self.has_endpoint(&address, node, shard)
                 && self.has_room()
             {
-                self.endpoints
-                    .push(Endpoint::new(address, Some(node), shard));
+                self.endpoints.push(Endpoint::new(address, Some(node), shard));
             }
         }
     }
@@ -511,10 +488,7 @@ impl Session {
         if let Some(known) = &self.cluster
             && known.id != cluster.id
         {
-            return Err(LinkFault::OtherCluster {
-                expected: known.id,
-                found: cluster.id,
-            });
+            return Err(LinkFault::OtherCluster { expected: known.id, found: cluster.id });
         }
         self.check_identity(&self.endpoints[at])?;
         self.check_history(at, &cluster, revision)?;
@@ -538,10 +512,7 @@ impl Session {
             self.settings.insert(node, settings);
         }
         if !is_repeated {
-            self.endpoints[at].state = State::Open {
-                connection,
-                since: now,
-            };
+            self.endpoints[at].state = State::Open { connection, since: now };
         }
         let is_new = is_newer
             || is_trusted && revision == self.revision() && self.cluster.as_ref() != Some(&cluster);
@@ -559,20 +530,13 @@ impl Session {
     fn identify(&mut self, at: usize, node: NodeId, cluster: &Cluster) -> Result<(), LinkFault> {
         let endpoint = &self.endpoints[at];
         if endpoint.node.is_some_and(|expected| expected != node) {
-            let found = cluster
-                .nodes
-                .iter()
-                .find(|it| it.id == node)
-                .map_or("?", |it| &it.name);
+            let found = cluster.nodes.iter().find(|it| it.id == node).map_or("?", |it| &it.name);
             let fault = LinkFault::Unreachable(format!("{} leads to {found}", endpoint.address));
             if self.has_endpoint(&endpoint.address, node, endpoint.shard) || !self.has_room() {
                 return Err(fault);
             }
             let expected = Endpoint::new(endpoint.address.clone(), endpoint.node, endpoint.shard);
-            self.endpoints.push(Endpoint {
-                fault: Some(fault),
-                ..expected
-            });
+            self.endpoints.push(Endpoint { fault: Some(fault), ..expected });
         }
         self.endpoints[at].node = Some(node);
         Ok(())
@@ -590,11 +554,7 @@ impl Session {
             if let Some(endpoint) = self.endpoints.iter_mut().find(is_its) {
                 endpoint.node = Some(node.id);
             } else if self.has_room() || self.best_endpoint(node.id, ShardId(0)).is_none() {
-                self.endpoints.push(Endpoint::new(
-                    node.address.clone(),
-                    Some(node.id),
-                    ShardId(0),
-                ));
+                self.endpoints.push(Endpoint::new(node.address.clone(), Some(node.id), ShardId(0)));
             }
         }
         self.cluster = Some(cluster);
@@ -604,28 +564,21 @@ impl Session {
 
     /// A connection whose handshake has timed out.
     pub(super) fn overdue_handshake(&self, now: Nanos) -> Option<ConnectionId> {
-        self.endpoints
-            .iter()
-            .find_map(|endpoint| match endpoint.state {
-                State::Opening {
-                    connection,
-                    deadline,
-                    ..
-                } => (deadline <= now && endpoint.held.is_none()).then_some(connection),
-                State::Closed { .. } | State::Open { .. } => None,
-            })
+        self.endpoints.iter().find_map(|endpoint| match endpoint.state {
+            State::Opening { connection, deadline, .. } => {
+                (deadline <= now && endpoint.held.is_none()).then_some(connection)
+            }
+            State::Closed { .. } | State::Open { .. } => None,
+        })
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {
-        let timers = self
-            .endpoints
-            .iter()
-            .filter_map(|endpoint| match endpoint.state {
-                State::Opening { deadline, .. } => endpoint.held.is_none().then_some(deadline),
-                // Until the cluster is known, every address is redialled.
-                State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
-                State::Open { .. } => None,
-            });
+        let timers = self.endpoints.iter().filter_map(|endpoint| match endpoint.state {
+            State::Opening { deadline, .. } => endpoint.held.is_none().then_some(deadline),
+            // Until the cluster is known, every address is redialled.
+            State::Closed { retry_at } => self.cluster.is_none().then_some(retry_at),
+            State::Open { .. } => None,
+        });
         timers
             .chain(self.refresh_at())
             .chain(self.choice.deadline)
@@ -635,9 +588,6 @@ impl Session {
 
     /// All connections, open or not.
     pub(super) fn connections(&self) -> Vec<ConnectionId> {
-        self.endpoints
-            .iter()
-            .filter_map(Endpoint::connection)
-            .collect()
+        self.endpoints.iter().filter_map(Endpoint::connection).collect()
     }
 }

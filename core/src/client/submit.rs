@@ -19,20 +19,9 @@ impl Client {
         options: Options,
         effects: &mut Effects,
     ) {
-        let Options {
-            mut conditions,
-            sequencing,
-            extra_time,
-        } = options;
+        let Options { mut conditions, sequencing, extra_time } = options;
         conditions.is_large = records.is_large();
-        let waiting = Waiting {
-            token,
-            since,
-            until,
-            records,
-            conditions,
-            extra_time,
-        };
+        let waiting = Waiting { token, since, until, records, conditions, extra_time };
         let stops_on_failure = self.stops_on_failure;
         let log = self.log(group);
         log.producer.stops_on_failure = stops_on_failure;

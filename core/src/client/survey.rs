@@ -58,21 +58,9 @@ impl Survey {
                 Some(node) => session.search(now, node, effects),
                 None => session.dial_endpoint(now, endpoint, effects),
             }
-            targets.push(Target {
-                endpoint,
-                node,
-                name,
-                sent_on: None,
-                result: None,
-            });
+            targets.push(Target { endpoint, node, name, sent_on: None, result: None });
         }
-        Self {
-            token,
-            wish,
-            timeout,
-            deadline: now.after(timeout),
-            targets,
-        }
+        Self { token, wish, timeout, deadline: now.after(timeout), targets }
     }
 
     pub(super) fn deadline(&self) -> Nanos {
@@ -97,9 +85,7 @@ impl Survey {
             if target.result.is_some() || target.sent_on.is_some() {
                 continue;
             }
-            if let Some(best) = target
-                .node
-                .and_then(|node| session.best_endpoint(node, ShardId(0)))
+            if let Some(best) = target.node.and_then(|node| session.best_endpoint(node, ShardId(0)))
             {
                 target.endpoint = best;
                 // A welcome may have supplied a new address since the survey began.
@@ -139,10 +125,7 @@ impl Survey {
             address: session.address(target.endpoint).to_owned(),
             result: target.result.unwrap_or(Err(LinkFault::Silent)),
         });
-        effects.push(Effect::Surveyed {
-            token: self.token,
-            reports: reports.collect(),
-        });
+        effects.push(Effect::Surveyed { token: self.token, reports: reports.collect() });
     }
 
     pub(super) fn is(&self, token: u64) -> bool {

@@ -122,12 +122,7 @@ impl Cleaner {
         host: &impl Host,
         policy: &Policy,
     ) -> Result<(), Error<L::Cause>> {
-        let step = |offsets| Step {
-            logs,
-            host,
-            policy,
-            offsets,
-        };
+        let step = |offsets| Step { logs, host, policy, offsets };
         let recent;
         self.appended.correct(host.dates());
         if let Some(mut manifest) = self.manifest.take().filter(|it| it.era >= logs.era())
@@ -145,12 +140,7 @@ impl Cleaner {
         let (mut kept, offsets) = Snapshot::load_checked(logs).await?;
         let era = kept.manifest.era.max(logs.era());
         if kept.needs_salvage(logs, offsets.stored.start) {
-            let run = Run {
-                logs,
-                host,
-                sizes: self.sizes,
-                kept: &kept,
-            };
+            let run = Run { logs, host, sizes: self.sizes, kept: &kept };
             kept.manifest = run.salvage(offsets.stored.start).await?;
             kept.commit(logs).await?;
         }
@@ -207,8 +197,7 @@ impl Cleaner {
                 self.appended.add(*offset, *time);
             }
         }
-        self.appended
-            .add(step.offsets.stable_end, step.host.dates().latest);
+        self.appended.add(step.offsets.stable_end, step.host.dates().latest);
         Ok(has_changed)
     }
 
@@ -227,19 +216,12 @@ impl Cleaner {
         {
             return Err(Error::NoRoom(it.needed));
         }
-        let run = Run {
-            logs,
-            host,
-            sizes,
-            kept,
-        };
+        let run = Run { logs, host, sizes, kept };
         let result = run.run(goal, self.seed).await;
         self.shortage = match result {
-            Err(Error::NoRoom(needed)) => Some(Shortage {
-                needed,
-                policy: *step.policy,
-                since: host.dates().earliest,
-            }),
+            Err(Error::NoRoom(needed)) => {
+                Some(Shortage { needed, policy: *step.policy, since: host.dates().earliest })
+            }
             _ => None,
         };
         let mut manifest = result?;
@@ -274,10 +256,8 @@ impl Cleaner {
     ) -> Result<Work, Error<L::Cause>> {
         let settings = &step.policy.compaction;
         let start = self.retained_from(step, manifest).await?;
-        let mut work = Work {
-            start: Some(start).filter(|it| *it > manifest.start),
-            ..Work::default()
-        };
+        let mut work =
+            Work { start: Some(start).filter(|it| *it > manifest.start), ..Work::default() };
         let must_copy =
             has_unfinished_run || manifest.waste > self.sizes.waste.max(manifest.size / 2);
         if settings.is_on() {
@@ -352,10 +332,8 @@ impl Cleaner {
 
     fn goal<L>(&self, step: &Step<'_, L, impl Host>, manifest: &Manifest) -> Goal {
         let (settings, now) = (&step.policy.compaction, step.host.dates().earliest);
-        let (lag_min_ms, tombstone_ms) = (
-            settings.lag_min_ms.unwrap_or(0),
-            settings.tombstone_millis(),
-        );
+        let (lag_min_ms, tombstone_ms) =
+            (settings.lag_min_ms.unwrap_or(0), settings.tombstone_millis());
         let stable_end = step.offsets.stable_end;
         let replacing_end = self.appended.older_than(lag_min_ms, now).min(stable_end);
         // The last record stays in the main log. A consumer reaches the end only by reading it.
@@ -394,10 +372,7 @@ impl Cleaner {
         let ratio = policy.compaction.dirty_ratio();
         let is_enough =
             |size: u64| size >= size_min && size as f64 >= ratio * (size + manifest.size) as f64;
-        let size = (self
-            .cleanable
-            .count(step, manifest.end..goal.end, is_enough))
-        .await?;
+        let size = (self.cleanable.count(step, manifest.end..goal.end, is_enough)).await?;
         Ok(is_enough(size))
     }
 }

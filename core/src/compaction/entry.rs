@@ -37,15 +37,7 @@ impl Chunk {
     pub(super) fn new(manifest_at: Option<u64>, first_offset: u64) -> Self {
         let mut bytes = vec![CHUNK];
         put_optional(&mut bytes, manifest_at);
-        Self {
-            bytes,
-            last_offset: 0,
-            span: Span {
-                first_offset,
-                time_max: None,
-                size: 0,
-            },
-        }
+        Self { bytes, last_offset: 0, span: Span { first_offset, time_max: None, size: 0 } }
     }
 
     pub(super) fn size(&self) -> usize {
@@ -240,10 +232,7 @@ impl<'a> Input<'a> {
     }
 
     fn witness(&mut self) -> Option<Witness> {
-        Some(Witness {
-            end: self.bounded()?,
-            sum: self.0.try_get_u32_le().ok()?,
-        })
+        Some(Witness { end: self.bounded()?, sum: self.0.try_get_u32_le().ok()? })
     }
 
     fn attempt(&mut self) -> Option<Attempt> {
@@ -277,11 +266,7 @@ impl<'a> Input<'a> {
             ..Manifest::default()
         };
         for _ in 0..it.chunk_count.div_ceil(it.stride) {
-            it.index.push(Span {
-                first_offset: self.bounded()?,
-                time_max: self.time()?,
-                size: 0,
-            });
+            it.index.push(Span { first_offset: self.bounded()?, time_max: self.time()?, size: 0 });
         }
         for marks in [&mut it.appended, &mut it.cleaned] {
             for _ in 0..self.number()? {

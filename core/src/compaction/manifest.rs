@@ -188,19 +188,13 @@ impl Manifest {
     ) -> Result<Vec<StoredChunk>, Error<L::Cause>> {
         let appends = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
         let (mut chunks, mut plain_size) = (Vec::new(), 0);
-        for append in appends
-            .into_iter()
-            .take((self.chunk_count - number) as usize)
-        {
+        for append in appends.into_iter().take((self.chunk_count - number) as usize) {
             let stored_size = append.size();
             let halves = append.into_records().ok_or(Error::Malformed)?;
             let Some(Entry::Chunk { records, .. }) = Entry::decode(&halves) else {
                 return Err(Error::Malformed);
             };
-            chunks.push(StoredChunk {
-                records,
-                size: stored_size,
-            });
+            chunks.push(StoredChunk { records, size: stored_size });
             // A caller that has to cut a chunk decodes it again, so stop if another like this would not fit.
             let chunk_size = halves.iter().map(Message::size).sum::<usize>();
             plain_size += chunk_size;
@@ -208,9 +202,7 @@ impl Manifest {
                 break;
             }
         }
-        Some(chunks)
-            .filter(|it| !it.is_empty())
-            .ok_or(Error::Malformed)
+        Some(chunks).filter(|it| !it.is_empty()).ok_or(Error::Malformed)
     }
 
     /// See [`Marks::correct`].

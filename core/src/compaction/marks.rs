@@ -34,9 +34,7 @@ impl Marks {
     pub(super) fn correct(&mut self, dates: Dates) -> bool {
         let is_wrong = dates.is_future(self.last().1);
         if is_wrong {
-            self.0
-                .iter_mut()
-                .for_each(|(_, time)| *time = dates.latest.min(*time));
+            self.0.iter_mut().for_each(|(_, time)| *time = dates.latest.min(*time));
         }
         is_wrong
     }

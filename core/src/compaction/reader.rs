@@ -59,12 +59,7 @@ impl View {
         manifest.follow_trim(first_offset);
         // The main log decides wherever it has records. They differ from the kept ones after a recovery.
         manifest.end = first_offset;
-        Ok(Self {
-            manifest,
-            kept_end: snapshot.end,
-            has_unfinished_run,
-            resumes: Mutex::default(),
-        })
+        Ok(Self { manifest, kept_end: snapshot.end, has_unfinished_run, resumes: Mutex::default() })
     }
 
     /// The main log's first offset before the manifest was loaded.
@@ -131,12 +126,7 @@ impl View {
         let mut after = manifest.chunk_count.min(number + manifest.stride);
         while number + 1 < after {
             let middle = number.midpoint(after);
-            match manifest.read_chunks(logs, middle, 1).await?[0]
-                .records
-                .offsets()
-                .start
-                <= from
-            {
+            match manifest.read_chunks(logs, middle, 1).await?[0].records.offsets().start <= from {
                 true => number = middle,
                 false => after = middle,
             }

@@ -52,10 +52,7 @@ fn read<'a>(input: &mut Input<'a>, offset: u64) -> Option<Record<'a>> {
         timestamp: input.time()?,
         key: input.field()?,
         value: input.field()?,
-        headers: Headers {
-            count: input.number()?,
-            input: *input,
-        },
+        headers: Headers { count: input.number()?, input: *input },
     };
     for _ in 0..record.headers.count {
         input.field()??;
@@ -74,11 +71,7 @@ impl Records {
         while end.is_none() && !input.0.is_empty() {
             last = read(&mut input, last)?.offset;
         }
-        Some(Self {
-            bytes,
-            base: 0,
-            offsets: first..end.unwrap_or(0).max(last + 1),
-        })
+        Some(Self { bytes, base: 0, offsets: first..end.unwrap_or(0).max(last + 1) })
     }
 
     /// From the first record's offset to that after the last.
@@ -129,11 +122,7 @@ impl Records {
                 (first, size) = (first.or(Some(last)), rest.len() - input.0.len());
             }
         }
-        Some(Self {
-            offsets: first?..last + 1,
-            bytes: self.bytes.slice_ref(&rest[..size]),
-            base,
-        })
+        Some(Self { offsets: first?..last + 1, bytes: self.bytes.slice_ref(&rest[..size]), base })
     }
 }
 
@@ -149,11 +138,7 @@ mod tests {
             let mut message = Message::new(vec![7; offset as usize - 3]).with_key("k");
             message.headers = vec![("name".into(), None); offset as usize % 3];
             message.timestamp = Some(-5).filter(|_| offset > 3);
-            StoredMessage {
-                offset,
-                term: 2,
-                message,
-            }
+            StoredMessage { offset, term: 2, message }
         });
         let mut chunk = Chunk::new(None, 3);
         all.iter().for_each(|it| chunk.push(it));
@@ -167,20 +152,14 @@ mod tests {
         let older = Entry::decode(&[whole.slice(..9), whole.slice(9..)].map(Message::new));
         assert!(matches!(older, Some(Entry::Chunk { records: it, .. }) if it == records));
         let bounds = [0, 3, 4, 5, 9, 10, 200, 201];
-        for range in bounds
-            .into_iter()
-            .flat_map(|start| bounds.map(|end| start..end))
-        {
+        for range in bounds.into_iter().flat_map(|start| bounds.map(|end| start..end)) {
             let expected =
                 Vec::from_iter(all.iter().filter(|it| range.contains(&it.offset)).cloned());
             let offsets = expected.first().zip(expected.last());
             let offsets = offsets.map(|(first, last)| first.offset..last.offset + 1);
             let found = records.clone().within(range.clone());
             assert_eq!(found.as_ref().map(Records::offsets), offsets, "{range:?}");
-            assert_eq!(
-                Vec::from_iter(found.iter().flat_map(Records::messages)),
-                expected
-            );
+            assert_eq!(Vec::from_iter(found.iter().flat_map(Records::messages)), expected);
         }
     }
 }

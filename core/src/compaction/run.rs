@@ -185,11 +185,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         }
         goal.end = goal.end.min(goal.replacing_end);
         let survivors = first_keyless.into_iter().chain(keys.lowest());
-        Ok(Index {
-            first_survivor: survivors.fold(goal.end, u64::min),
-            keys,
-            size_max,
-        })
+        Ok(Index { first_survivor: survivors.fold(goal.end, u64::min), keys, size_max })
     }
 
     async fn read_new(&self, next: &mut u64) -> Result<Vec<StoredMessage>, Error<L::Cause>> {
@@ -205,10 +201,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
 
     /// Takes over the chunks that the attempt has written so far.
     async fn adopt(&self, attempt: Attempt) -> Result<Output, Error<L::Cause>> {
-        let empty = Manifest {
-            base: attempt.base,
-            ..Manifest::default()
-        };
+        let empty = Manifest { base: attempt.base, ..Manifest::default() };
         let written = Manifest {
             chunk_count: (self.kept.end - attempt.base) / RECORD_COUNT,
             ..empty.clone()
@@ -244,10 +237,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
     async fn write(&self, index: &Index, output: &mut Output) -> Result<(), Error<L::Cause>> {
         // The kept records may compress less well among other neighbours.
         if 2 * self.kept.manifest.size + index.size_max > self.host.room().await {
-            let mut dry = Output {
-                is_dry: true,
-                ..output.clone()
-            };
+            let mut dry = Output { is_dry: true, ..output.clone() };
             self.copy_all(index, &mut dry).await?;
             let needed = dry.manifest.size - output.manifest.size;
             if needed > self.host.room().await {
@@ -261,15 +251,11 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         let (old, end, mut chunk) = (&self.kept.manifest, output.attempt.goal.end, None);
         let from = output.written_end.max(old.start);
         let mut number = old.span_of(from) as u64 * old.stride;
-        let kept = from..old
-            .end
-            .saturating_sub(bugs::is_on(Bug::CleanerDropsLastKept).into());
+        let kept = from..old.end.saturating_sub(bugs::is_on(Bug::CleanerDropsLastKept).into());
         while number < old.chunk_count {
             let chunks = old.read_chunks(self.logs, number, self.sizes.read).await?;
             number += chunks.len() as u64;
-            let records = chunks
-                .into_iter()
-                .flat_map(|it| Vec::from_iter(it.records.messages()));
+            let records = chunks.into_iter().flat_map(|it| Vec::from_iter(it.records.messages()));
             for record in records.filter(|it| kept.contains(&it.offset)) {
                 self.copy(record, index, &mut chunk, output).await?;
             }

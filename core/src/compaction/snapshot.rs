@@ -23,31 +23,20 @@ pub(super) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new(manifest: Manifest, at: u64, end: u64) -> Self {
-        Self {
-            manifest,
-            at: Some(at),
-            end,
-            attempt: None,
-        }
+        Self { manifest, at: Some(at), end, attempt: None }
     }
 
     /// Reads the last entry, which is the current manifest or names it.
     pub(super) async fn load<L: Logs>(logs: &L) -> Result<Self, Error<L::Cause>> {
         let end = logs.kept_end().await?;
-        let mut it = Self {
-            at: end.checked_sub(RECORD_COUNT),
-            end,
-            ..Self::default()
-        };
+        let mut it = Self { at: end.checked_sub(RECORD_COUNT), end, ..Self::default() };
         while let Some(position) = it.at {
             let appends = logs.read_kept(position, 1).await?;
             let records = appends.into_iter().next().and_then(Append::into_records);
             match records.as_ref().and_then(Entry::decode) {
-                Some(Entry::Chunk {
-                    manifest_at,
-                    attempt,
-                    ..
-                }) if manifest_at < it.at => (it.at, it.attempt) = (manifest_at, attempt),
+                Some(Entry::Chunk { manifest_at, attempt, .. }) if manifest_at < it.at => {
+                    (it.at, it.attempt) = (manifest_at, attempt)
+                }
                 Some(Entry::Manifest(found)) => {
                     it.manifest = found;
                     break;
@@ -113,10 +102,7 @@ impl Snapshot {
             if appends.is_empty() {
                 return Err(Error::Malformed);
             }
-            for append in appends
-                .iter()
-                .take(((end - next) / RECORD_COUNT).max(1) as usize)
-            {
+            for append in appends.iter().take(((end - next) / RECORD_COUNT).max(1) as usize) {
                 if next < it.chunks_end() {
                     let span = (next - it.base) / RECORD_COUNT / it.stride;
                     it.index[span as usize].size += append.size();

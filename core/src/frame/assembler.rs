@@ -42,14 +42,9 @@ impl TagPolicy {
         let unknown = found == ClusterTag::UNKNOWN;
         let (accepted, expected) = match *self {
             Self::Exact(tag) => (found == tag && !unknown, tag),
-            Self::ExactOrHello(tag) => (
-                if unknown {
-                    header.kind == Kind::Hello
-                } else {
-                    found == tag
-                },
-                tag,
-            ),
+            Self::ExactOrHello(tag) => {
+                (if unknown { header.kind == Kind::Hello } else { found == tag }, tag)
+            }
             Self::Learn => (!unknown, ClusterTag::UNKNOWN),
         };
         if !accepted {
@@ -120,10 +115,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// # Errors
     ///
     /// If the stream is invalid. The error is returned once; later calls return `Ok(None)`.
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "an iterator cannot lend its items"
-    )]
+    #[expect(clippy::should_implement_trait, reason = "an iterator cannot lend its items")]
     pub fn next(&mut self) -> Result<Option<Frame<'_>>, Refusal> {
         self.consume_lent();
         match self.collect() {
@@ -147,12 +139,12 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             return Ok(None);
         }
         let collected = match self.collect() {
-            Err(Refusal::UnknownKind {
-                found: v2::append::KIND,
-            }) => self.collect_extended(Kind::Append, v2::append::is_valid),
-            Err(Refusal::UnknownKind {
-                found: v2::trim::KIND,
-            }) => self.collect_extended(Kind::TrimRequest, v2::trim::is_valid),
+            Err(Refusal::UnknownKind { found: v2::append::KIND }) => {
+                self.collect_extended(Kind::Append, v2::append::is_valid)
+            }
+            Err(Refusal::UnknownKind { found: v2::trim::KIND }) => {
+                self.collect_extended(Kind::TrimRequest, v2::trim::is_valid)
+            }
             Err(Refusal::UnknownKind { found: batch::KIND }) if self.gate != Gate::Hello => {
                 self.collect_batch()
             }
@@ -246,10 +238,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[doc(hidden)]
     #[must_use]
     pub fn unconsumed(&self) -> Vec<u8> {
-        self.held
-            .view(self.lent_size.unwrap_or(0), self.held_size())
-            .contiguous()
-            .into_owned()
+        self.held.view(self.lent_size.unwrap_or(0), self.held_size()).contiguous().into_owned()
     }
 
     /// Like [`push`](Self::push), but never copies. For chunks that no other stream waits for.
@@ -305,10 +294,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             return None;
         }
         self.verify_body(&header).ok()?;
-        let header = FrameHeader {
-            payload_size,
-            ..header
-        };
+        let header = FrameHeader { payload_size, ..header };
         self.lent_size = Some(self.held.size());
         Some(self.front(header))
     }
@@ -372,10 +358,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
             return Ok(());
         }
         let needed = Some(self.pending_size()).filter(|size| *size > 0);
-        Err(Refusal::Truncated {
-            held: self.held_size(),
-            needed: needed.unwrap_or(HEADER_SIZE),
-        })
+        Err(Refusal::Truncated { held: self.held_size(), needed: needed.unwrap_or(HEADER_SIZE) })
     }
 
     /// Where the front frame's payload starts in the held bytes.
@@ -478,11 +461,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     /// Makes the body contiguous and aligned.
     fn collect_body(&mut self, header: &FrameHeader) {
         self.scratch.clear();
-        for chunk in self
-            .held
-            .view(HEADER_SIZE, padded(header.body_size as usize))
-            .chunks()
-        {
+        for chunk in self.held.view(HEADER_SIZE, padded(header.body_size as usize)).chunks() {
             self.scratch.extend_from_slice(chunk);
         }
     }
@@ -501,14 +480,9 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     fn check_payload_padding(&self, header: &FrameHeader) -> Result<(), Refusal> {
         let size = header.payload_size as usize;
-        let padding = || {
-            self.held
-                .view(self.payload_at(header) + size, padded(size) - size)
-        };
+        let padding = || self.held.view(self.payload_at(header) + size, padded(size) - size);
         if size < padded(size) && !padding().chunks().all(is_zero) {
-            return Err(Refusal::ReservedBits {
-                place: Reserved::PayloadPadding,
-            });
+            return Err(Refusal::ReservedBits { place: Reserved::PayloadPadding });
         }
         Ok(())
     }
@@ -516,9 +490,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     fn front(&self, header: FrameHeader) -> Frame<'_> {
         let own = || &self.body(&header)[..header.body_size as usize];
         let body = self.batch.body().unwrap_or_else(own);
-        let payload = self
-            .held
-            .view(self.payload_at(&header), header.payload_size as usize);
+        let payload = self.held.view(self.payload_at(&header), header.payload_size as usize);
         Frame::new(header, body, payload)
     }
 }
@@ -527,16 +499,10 @@ fn check_body(header: &FrameHeader, padded: &[u8]) -> Result<(), Refusal> {
     let (body, padding) = padded.split_at(header.body_size as usize);
     let (named, found) = (header.body_sum, crc32c(body));
     if named != found {
-        return Err(Refusal::BodySum {
-            kind: header.kind,
-            named,
-            found,
-        });
+        return Err(Refusal::BodySum { kind: header.kind, named, found });
     }
     if !is_zero(padding) {
-        return Err(Refusal::ReservedBits {
-            place: Reserved::BodyPadding,
-        });
+        return Err(Refusal::ReservedBits { place: Reserved::BodyPadding });
     }
     Ok(())
 }

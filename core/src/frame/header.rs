@@ -111,10 +111,7 @@ impl FrameHeader {
     /// `Malformed` (a body too short for its kind), `PayloadOversized`.
     pub fn read(bytes: &[u8]) -> Result<Self, Refusal> {
         let Some((bytes, _)) = bytes.split_first_chunk::<HEADER_SIZE>() else {
-            return Err(Refusal::Truncated {
-                held: bytes.len(),
-                needed: HEADER_SIZE,
-            });
+            return Err(Refusal::Truncated { held: bytes.len(), needed: HEADER_SIZE });
         };
         judge_magic(array_at(bytes, MAGIC_AT))?;
         let (named, found) = (u32_at(bytes, HEADER_SUM_AT), crc32c(&bytes[VERSION_AT..]));
@@ -122,14 +119,10 @@ impl FrameHeader {
             return Err(Refusal::HeaderSum { named, found });
         }
         if bytes[VERSION_AT] != VERSION {
-            return Err(Refusal::UnknownVersion {
-                found: bytes[VERSION_AT],
-            });
+            return Err(Refusal::UnknownVersion { found: bytes[VERSION_AT] });
         }
         if array_at(bytes, RESERVED_AT) != [0; 2] {
-            return Err(Refusal::ReservedBits {
-                place: Reserved::Header,
-            });
+            return Err(Refusal::ReservedBits { place: Reserved::Header });
         }
         let found = bytes[KIND_AT];
         let kind = Kind::from_code(found).ok_or(Refusal::UnknownKind { found })?;
@@ -152,35 +145,20 @@ impl FrameHeader {
 
     /// Checks the sizes and the payload checksum field against the kind's limits.
     pub(super) fn validate(&self) -> Result<(), Refusal> {
-        let Self {
-            kind,
-            body_size,
-            payload_size,
-            ..
-        } = *self;
+        let Self { kind, body_size, payload_size, .. } = *self;
         let size_max = body_size_max(kind) as u32;
         if body_size > size_max {
-            return Err(Refusal::BodyOversized {
-                kind,
-                size: body_size,
-                size_max,
-            });
+            return Err(Refusal::BodyOversized { kind, size: body_size, size_max });
         }
         if (body_size as usize) < body_size_min(kind) {
             return Err(Refusal::Malformed { kind });
         }
         let size_max = kind.payload_size_max() as u32;
         if payload_size > size_max {
-            return Err(Refusal::PayloadOversized {
-                kind,
-                size: payload_size,
-                size_max,
-            });
+            return Err(Refusal::PayloadOversized { kind, size: payload_size, size_max });
         }
         if self.payload_sum != 0 && !kind.has_payload_sum() {
-            return Err(Refusal::ReservedBits {
-                place: Reserved::PayloadSum,
-            });
+            return Err(Refusal::ReservedBits { place: Reserved::PayloadSum });
         }
         Ok(())
     }
@@ -235,10 +213,7 @@ pub fn judge_magic(found: [u8; 4]) -> Result<(), Refusal> {
     if found == MAGIC {
         return Ok(());
     }
-    Err(Refusal::NotAFrame {
-        found,
-        stranger: Stranger::of(found),
-    })
+    Err(Refusal::NotAFrame { found, stranger: Stranger::of(found) })
 }
 
 fn array_at<const SIZE: usize>(bytes: &[u8; HEADER_SIZE], at: usize) -> [u8; SIZE] {
@@ -296,52 +271,31 @@ mod tests {
     fn fewer_bytes_than_a_header_are_truncated() {
         let bytes = sample().write();
         for held in 0..HEADER_SIZE {
-            let refusal = Refusal::Truncated {
-                held,
-                needed: HEADER_SIZE,
-            };
+            let refusal = Refusal::Truncated { held, needed: HEADER_SIZE };
             assert_eq!(FrameHeader::read(&bytes[..held]), Err(refusal));
         }
     }
 
     #[test]
     fn each_field_is_validated_even_with_a_correct_checksum() {
-        assert_eq!(
-            changed(VERSION_AT, &[2]),
-            Err(Refusal::UnknownVersion { found: 2 })
-        );
-        assert_eq!(
-            changed(KIND_AT, &[0]),
-            Err(Refusal::UnknownKind { found: 0 })
-        );
+        assert_eq!(changed(VERSION_AT, &[2]), Err(Refusal::UnknownVersion { found: 2 }));
+        assert_eq!(changed(KIND_AT, &[0]), Err(Refusal::UnknownKind { found: 0 }));
         for at in [RESERVED_AT, RESERVED_AT + 1] {
-            let refusal = Refusal::ReservedBits {
-                place: Reserved::Header,
-            };
+            let refusal = Refusal::ReservedBits { place: Reserved::Header };
             assert_eq!(changed(at, &[0x80]), Err(refusal));
         }
         let kind = Kind::Append;
         let (size, size_max) = (49, 48);
-        let refusal = Refusal::BodyOversized {
-            kind,
-            size,
-            size_max,
-        };
+        let refusal = Refusal::BodyOversized { kind, size, size_max };
         assert_eq!(changed(BODY_SIZE_AT, &size.to_le_bytes()), Err(refusal));
         let refusal = Refusal::Malformed { kind };
         assert_eq!(changed(BODY_SIZE_AT, &39_u32.to_le_bytes()), Err(refusal));
         let size_max = kind.payload_size_max() as u32;
         let size = size_max + 1;
-        let refusal = Refusal::PayloadOversized {
-            kind,
-            size,
-            size_max,
-        };
+        let refusal = Refusal::PayloadOversized { kind, size, size_max };
         assert_eq!(changed(PAYLOAD_SIZE_AT, &size.to_le_bytes()), Err(refusal));
         assert!(changed(PAYLOAD_SIZE_AT, &size_max.to_le_bytes()).is_ok());
-        let refusal = Refusal::ReservedBits {
-            place: Reserved::PayloadSum,
-        };
+        let refusal = Refusal::ReservedBits { place: Reserved::PayloadSum };
         assert_eq!(
             changed(KIND_AT, &[Kind::FetchReply.code()]),
             Err(refusal),

@@ -74,10 +74,7 @@ impl<C: AsRef<[u8]>> Held<C> {
     /// Adds a chunk. `lacking` is the number of bytes certain to arrive, including this chunk; a new owned
     /// buffer reserves that much.
     pub(super) fn push(&mut self, chunk: C, lacking: usize) {
-        assert!(
-            self.released.len() < RELEASED_COUNT_MAX,
-            "released leases are never taken"
-        );
+        assert!(self.released.len() < RELEASED_COUNT_MAX, "released leases are never taken");
         let size = chunk.as_ref().len();
         self.size += size;
         if size == 0 {
@@ -279,20 +276,13 @@ mod tests {
         held.push(vec![77; 10], 50);
         assert_eq!(held.take_released().next(), Some(vec![77; 10]));
         held.push(vec![78; 10], 40);
-        assert_eq!(
-            held.segments.len(),
-            LEASE_COUNT_MAX + 1,
-            "one own buffer takes all"
-        );
+        assert_eq!(held.segments.len(), LEASE_COUNT_MAX + 1, "one own buffer takes all");
         held.consume(LEASE_COUNT_MAX);
         held.push(vec![79], 0);
         assert_eq!(held.size(), 21);
         held.consume(21);
         held.push(vec![80], 0);
-        assert_eq!(
-            held.lease_count, 1,
-            "leases are held again when the old ones are gone"
-        );
+        assert_eq!(held.lease_count, 1, "leases are held again when the old ones are gone");
     }
 
     #[test]
@@ -313,13 +303,8 @@ mod tests {
             held.consume(30);
             held.detach(0);
         }
-        let Some(Segment::Own(own)) = held.segments.front() else {
-            panic!("it is our own")
-        };
-        assert!(
-            own.len() == held.size() && own.len() < 60,
-            "what is used goes"
-        );
+        let Some(Segment::Own(own)) = held.segments.front() else { panic!("it is our own") };
+        assert!(own.len() == held.size() && own.len() < 60, "what is used goes");
         held.consume(held.size());
         held.push(vec![8; 4], 0);
         assert_eq!(held.lease_count, 1, "and then leases are held again");

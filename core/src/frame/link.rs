@@ -98,11 +98,8 @@ mod tests {
     fn only_the_expected_node_ends_the_wait() {
         let accept =
             |node| v2::Message::Accept(v2::Accept { node }).frame(ClusterTag::of(ClusterId(1)));
-        for (reply, is_right) in [
-            (accept(2), true),
-            (accept(3), false),
-            ("SSH-2.0".into(), false),
-        ] {
+        for (reply, is_right) in [(accept(2), true), (accept(3), false), ("SSH-2.0".into(), false)]
+        {
             let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));
             assert!(!replies.is_overdue(Nanos(1)) && replies.is_overdue(ACCEPT_TIMEOUT));
             assert_eq!(replies.push(&reply).is_none(), is_right);

@@ -208,11 +208,7 @@ impl Gate {
             Self::Hello => (matches!(kind, Kind::Hello), None),
             Self::Lane(lane) => (kind.enters_on(lane), Some(lane)),
         };
-        if passes {
-            Ok(())
-        } else {
-            Err(Refusal::Misplaced { kind, lane })
-        }
+        if passes { Ok(()) } else { Err(Refusal::Misplaced { kind, lane }) }
     }
 }
 
@@ -233,11 +229,7 @@ impl<'a> Frame<'a> {
     fn new(header: FrameHeader, body: &'a [u8], payload: Payload<'a>) -> Self {
         assert_eq!(body.len(), header.body_size as usize);
         assert_eq!(payload.size(), header.payload_size as usize);
-        Self {
-            header,
-            body,
-            payload,
-        }
+        Self { header, body, payload }
     }
 
     /// What the frame is.
@@ -281,14 +273,8 @@ impl OwnedFrame {
     pub(crate) fn copy(frame: &Frame<'_>) -> Self {
         let mut bytes = AlignedVec::with_capacity(frame.body.len() + frame.payload.size());
         bytes.extend_from_slice(frame.body);
-        frame
-            .payload
-            .chunks()
-            .for_each(|chunk| bytes.extend_from_slice(chunk));
-        Self {
-            header: frame.header,
-            bytes,
-        }
+        frame.payload.chunks().for_each(|chunk| bytes.extend_from_slice(chunk));
+        Self { header: frame.header, bytes }
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -308,20 +294,12 @@ mod tests {
     #[test]
     fn every_kind_has_a_lane_and_only_blocks_use_the_data_lanes() {
         for kind in Kind::ALL {
-            assert!(
-                Lane::ALL.iter().any(|lane| kind.travels_on(*lane)),
-                "{kind} has no lane"
-            );
+            assert!(Lane::ALL.iter().any(|lane| kind.travels_on(*lane)), "{kind} has no lane");
         }
         let on = |lane| Kind::ALL.iter().filter(move |kind| kind.travels_on(lane));
         let blocks = [Kind::Hello, Kind::Refused, Kind::AppendEntries];
         assert!(on(Lane::Data).eq(blocks.iter()));
-        let past = [
-            Kind::BlockRequest,
-            Kind::BlockReply,
-            Kind::Restore,
-            Kind::Referral,
-        ];
+        let past = [Kind::BlockRequest, Kind::BlockReply, Kind::Restore, Kind::Referral];
         assert!(on(Lane::Bulk).eq(blocks.iter().chain(&past)));
     }
 
@@ -329,9 +307,7 @@ mod tests {
     fn a_gate_accepts_the_kinds_of_its_lane_except_replies() {
         let passing = |gate: Gate| {
             let kinds = Kind::ALL.iter().copied();
-            kinds
-                .filter(|kind| gate.judge(*kind).is_ok())
-                .collect::<Vec<_>>()
+            kinds.filter(|kind| gate.judge(*kind).is_ok()).collect::<Vec<_>>()
         };
         assert_eq!(passing(Gate::Any), Kind::ALL);
         assert_eq!(passing(Gate::Hello), [Kind::Hello]);

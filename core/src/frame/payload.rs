@@ -33,11 +33,7 @@ impl<'a> Payload<'a> {
     ) -> Payload<'a> {
         let first = &first[..first.len().min(size)];
         assert!(size == 0 || !first.is_empty());
-        Self {
-            first,
-            rest: Some((slices, next)),
-            size,
-        }
+        Self { first, rest: Some((slices, next)), size }
     }
 
     /// The total size in bytes.
@@ -55,11 +51,7 @@ impl<'a> Payload<'a> {
     /// The slices in order, none of them empty.
     #[must_use]
     pub fn chunks(&self) -> Chunks<'a> {
-        Chunks {
-            first: self.first,
-            rest: self.rest,
-            left: self.size,
-        }
+        Chunks { first: self.first, rest: self.rest, left: self.size }
     }
 
     /// Whether it arrived in one slice.
@@ -69,15 +61,8 @@ impl<'a> Payload<'a> {
 
     /// The first `size` bytes and the rest; `None` if there are fewer.
     pub(crate) fn split_at(self, size: usize) -> Option<(Self, Self)> {
-        let mut tail = Self {
-            size: self.size.checked_sub(size)?,
-            ..self
-        };
-        let head = Self {
-            first: &self.first[..self.first.len().min(size)],
-            size,
-            ..self
-        };
+        let mut tail = Self { size: self.size.checked_sub(size)?, ..self };
+        let head = Self { first: &self.first[..self.first.len().min(size)], size, ..self };
         if tail.size == 0 {
             return Some((head, Self::from(&[][..])));
         }
@@ -98,8 +83,7 @@ impl<'a> Payload<'a> {
             return Cow::Borrowed(self.first);
         }
         let mut joined = Vec::with_capacity(self.size);
-        self.chunks()
-            .for_each(|chunk| joined.extend_from_slice(chunk));
+        self.chunks().for_each(|chunk| joined.extend_from_slice(chunk));
         assert_eq!(joined.len(), self.size);
         Cow::Owned(joined)
     }
@@ -115,22 +99,13 @@ impl<'a> Payload<'a> {
 
 impl<'a> From<&'a [u8]> for Payload<'a> {
     fn from(bytes: &'a [u8]) -> Self {
-        Self {
-            first: bytes,
-            rest: None,
-            size: bytes.len(),
-        }
+        Self { first: bytes, rest: None, size: bytes.len() }
     }
 }
 
 impl fmt::Debug for Payload<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "Payload({} bytes in {} chunks)",
-            self.size,
-            self.chunks().count()
-        )
+        write!(f, "Payload({} bytes in {} chunks)", self.size, self.chunks().count())
     }
 }
 

@@ -140,10 +140,9 @@ impl Refusal {
             Self::NotAFrame { .. } => RefusedReason::NotAFrame,
             Self::UnknownVersion { .. } => RefusedReason::UnsupportedVersion,
             Self::UnknownKind { .. } => RefusedReason::UnexpectedKind,
-            Self::Misplaced { lane: None, .. }
-            | Self::Misplaced {
-                kind: Kind::Hello, ..
-            } => RefusedReason::HelloMisplaced,
+            Self::Misplaced { lane: None, .. } | Self::Misplaced { kind: Kind::Hello, .. } => {
+                RefusedReason::HelloMisplaced
+            }
             Self::Misplaced { .. } => RefusedReason::UnexpectedKind,
             Self::WrongCluster { .. } => RefusedReason::WrongCluster,
             Self::HeaderSum { .. }
@@ -160,26 +159,18 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::NotAFrame {
-                stranger: Stranger::Http,
-                ..
-            } => f.write_str("received HTTP, expected the Ringwood protocol"),
-            Self::NotAFrame {
-                stranger: Stranger::Tls,
-                ..
-            } => f.write_str("received a TLS handshake, expected the plaintext Ringwood protocol"),
-            Self::NotAFrame {
-                found,
-                stranger: Stranger::Unknown,
-            } => {
+            Self::NotAFrame { stranger: Stranger::Http, .. } => {
+                f.write_str("received HTTP, expected the Ringwood protocol")
+            }
+            Self::NotAFrame { stranger: Stranger::Tls, .. } => {
+                f.write_str("received a TLS handshake, expected the plaintext Ringwood protocol")
+            }
+            Self::NotAFrame { found, stranger: Stranger::Unknown } => {
                 let [a, b, c, d] = found;
                 write!(f, "invalid frame magic: {a:02x} {b:02x} {c:02x} {d:02x}")
             }
             Self::HeaderSum { named, found } => {
-                write!(
-                    f,
-                    "invalid header checksum {found:08x}, expected {named:08x}"
-                )
+                write!(f, "invalid header checksum {found:08x}, expected {named:08x}")
             }
             Self::UnknownVersion { found } => {
                 write!(f, "unsupported frame version {found}, expected {VERSION}")
@@ -194,47 +185,26 @@ impl fmt::Display for Refusal {
                 write!(f, "{place} is not zero")
             }
             Self::UnknownKind { found } => write!(f, "unknown frame kind {found}"),
-            Self::BodyOversized {
-                kind,
-                size,
-                size_max,
-            } => {
-                write!(
-                    f,
-                    "{kind} body of {size} bytes exceeds the limit of {size_max}"
-                )
+            Self::BodyOversized { kind, size, size_max } => {
+                write!(f, "{kind} body of {size} bytes exceeds the limit of {size_max}")
             }
-            Self::PayloadOversized {
-                kind,
-                size,
-                size_max,
-            } => {
-                write!(
-                    f,
-                    "{kind} payload of {size} bytes exceeds the limit of {size_max}"
-                )
+            Self::PayloadOversized { kind, size, size_max } => {
+                write!(f, "{kind} payload of {size} bytes exceeds the limit of {size_max}")
             }
             Self::Misplaced { kind, lane: None } => {
                 write!(f, "the first frame must be a hello, not {kind}")
             }
-            Self::Misplaced {
-                kind,
-                lane: Some(lane),
-            } => {
+            Self::Misplaced { kind, lane: Some(lane) } => {
                 write!(f, "{kind} is not allowed on a {lane} connection")
             }
-            Self::WrongCluster {
-                found: ClusterTag::UNKNOWN,
-                ..
-            } => f.write_str("frame has no cluster tag"),
+            Self::WrongCluster { found: ClusterTag::UNKNOWN, .. } => {
+                f.write_str("frame has no cluster tag")
+            }
             Self::WrongCluster { expected, found } => {
                 write!(f, "frame is from cluster {found}, expected {expected}")
             }
             Self::BodySum { kind, named, found } => {
-                write!(
-                    f,
-                    "incorrect {kind} body checksum: {found:08x}, expected {named:08x}"
-                )
+                write!(f, "incorrect {kind} body checksum: {found:08x}, expected {named:08x}")
             }
             Self::Malformed { kind } => write!(f, "body of {kind} is malformed"),
             Self::Truncated { held, needed } => {

@@ -314,11 +314,7 @@ mod tests {
             revision: 9,
             next_group: 3,
             log_shards: vec![0, 1],
-            retention: vec![LogRetention {
-                bytes: 6,
-                seconds: u64::MAX,
-                group: 2,
-            }],
+            retention: vec![LogRetention { bytes: 6, seconds: u64::MAX, group: 2 }],
             shard_count: 2,
         };
         let terms = vec![GroupTerm { term: 1, group: 2 }];
@@ -328,9 +324,7 @@ mod tests {
                 "0100000000000000 02000000 00000000 f0ffffff 01000000 0000000000000000",
             ),
             (
-                Message::IntakeLimit(IntakeLimit {
-                    bytes_per_second: 7,
-                }),
+                Message::IntakeLimit(IntakeLimit { bytes_per_second: 7 }),
                 "0700000000000000 0000000000000000",
             ),
             (
@@ -338,10 +332,7 @@ mod tests {
                 "0000000000000000 0000000000000000",
             ),
             (
-                Message::FollowerTimes(FollowerTimes {
-                    turn_ns: 1,
-                    disk_ns: 2,
-                }),
+                Message::FollowerTimes(FollowerTimes { turn_ns: 1, disk_ns: 2 }),
                 "0100000000000000 0200000000000000",
             ),
             (
@@ -349,59 +340,34 @@ mod tests {
                     time: 4,
                     sent_at: 5,
                     echo: 6,
-                    aged: vec![Aged {
-                        end: 1,
-                        seconds: 2,
-                        group: 3,
-                    }],
+                    aged: vec![Aged { end: 1, seconds: 2, group: 3 }],
                 }),
                 "0100000000000000 0200000000000000 03000000 00000000 0400000000000000 \
                  0500000000000000 0600000000000000 d0ffffff 01000000 0000000000000000",
             ),
             (
-                Message::Probe(Probe {
-                    sent_at: 1,
-                    epoch: 2,
-                    troubled: vec![3],
-                    is_reply: 1,
-                }),
+                Message::Probe(Probe { sent_at: 1, epoch: 2, troubled: vec![3], is_reply: 1 }),
                 "0300000000000000 0100000000000000 0200000000000000 e8ffffff 01000000 \
                  01 00000000000000 0000000000000000",
             ),
             (
-                Message::ClusterState(ClusterState {
-                    identity: 1,
-                    access_revision: 2,
-                }),
+                Message::ClusterState(ClusterState { identity: 1, access_revision: 2 }),
                 "0100000000000000 0200000000000000",
             ),
-            (
-                Message::Changed(Changed { revision: 1 }),
-                "0100000000000000 0000000000000000",
-            ),
+            (Message::Changed(Changed { revision: 1 }), "0100000000000000 0000000000000000"),
             (
                 Message::MetadataRequest(MetadataRequest::default()),
                 "0000000000000000 0000000000000000",
             ),
             (
-                Message::Call(Call {
-                    request: 1,
-                    body: "a".into(),
-                }),
+                Message::Call(Call { request: 1, body: "a".into() }),
                 "6100000000000000 0100000000000000 f0ffffff 01000000 0000000000000000",
             ),
             (
-                Message::CallReply(CallReply {
-                    request: 2,
-                    body: "a".into(),
-                    is_last: 1,
-                }),
+                Message::CallReply(CallReply { request: 2, body: "a".into(), is_last: 1 }),
                 "6100000000000000 0200000000000000 f0ffffff 01000000 01 00000000000000",
             ),
-            (
-                Message::Accept(Accept { node: 1 }),
-                "0100000000000000 0000000000000000",
-            ),
+            (Message::Accept(Accept { node: 1 }), "0100000000000000 0000000000000000"),
             (
                 Message::Expect(expect),
                 "0100000000000000 0200000000000000 0600000000000000 0700000000000000 \
@@ -426,10 +392,7 @@ mod tests {
             ),
             (
                 Message::Addresses(Addresses {
-                    nodes: vec![NodeAddress {
-                        node: 7,
-                        address: "a".into(),
-                    }],
+                    nodes: vec![NodeAddress { node: 7, address: "a".into() }],
                 }),
                 "6100000000000000 0700000000000000 f0ffffff 01000000 f0ffffff 01000000",
             ),
@@ -457,14 +420,9 @@ mod tests {
     fn bodies_have_the_published_layout() {
         for (message, expected) in samples() {
             let frame = message.frame(tag());
-            let hex = frame[HEADER_SIZE..]
-                .iter()
-                .map(|byte| format!("{byte:02x}"));
+            let hex = frame[HEADER_SIZE..].iter().map(|byte| format!("{byte:02x}"));
             assert_eq!(hex.collect::<String>(), expected.replace(' ', ""));
-            assert_eq!(
-                ClusterState::starts(&frame),
-                matches!(message, Message::ClusterState(_))
-            );
+            assert_eq!(ClusterState::starts(&frame), matches!(message, Message::ClusterState(_)));
         }
     }
 
@@ -498,10 +456,7 @@ mod tests {
             let at = usize::from(at) % body.len();
             body[at] = value;
             if let Some(message) = Message::decode(code, &body) {
-                assert_eq!(
-                    receive(&message.frame(tag()), 64, Gate::Any),
-                    Ok(vec![message])
-                );
+                assert_eq!(receive(&message.frame(tag()), 64, Gate::Any), Ok(vec![message]));
             }
         }
     }

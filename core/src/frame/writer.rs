@@ -37,10 +37,7 @@ impl FrameWriter {
     /// [`ClusterTag::UNKNOWN`].
     #[must_use]
     pub fn new(cluster_tag: ClusterTag) -> Self {
-        Self {
-            cluster_tag,
-            arena: Arena::new(),
-        }
+        Self { cluster_tag, arena: Arena::new() }
     }
 
     /// Writes a frame without payload at the end of `out`.
@@ -72,11 +69,7 @@ impl FrameWriter {
         serialize_using::<_, Failure>(body, &mut serializer)
             .expect("writing to memory does not fail");
         let body_size = out.len() - body_at;
-        assert!(
-            body_size <= B::SIZE_MAX,
-            "{} has {body_size} bytes",
-            B::KIND
-        );
+        assert!(body_size <= B::SIZE_MAX, "{} has {body_size} bytes", B::KIND);
         let header = FrameHeader {
             kind: B::KIND,
             body_size: body_size as u32,
@@ -93,9 +86,7 @@ impl FrameWriter {
 
 impl fmt::Debug for FrameWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FrameWriter")
-            .field("cluster_tag", &self.cluster_tag)
-            .finish()
+        f.debug_struct("FrameWriter").field("cluster_tag", &self.cluster_tag).finish()
     }
 }
 

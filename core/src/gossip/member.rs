@@ -26,9 +26,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
-        [Self::Alive, Self::Suspect, Self::Dead, Self::Left]
-            .get(usize::from(code))
-            .copied()
+        [Self::Alive, Self::Suspect, Self::Dead, Self::Left].get(usize::from(code)).copied()
     }
 
     /// Whether the member is alive or suspect.

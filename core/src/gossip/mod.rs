@@ -141,10 +141,7 @@ pub fn decode_for_fuzzing(bytes: &[u8]) -> bool {
     let Some(encoded) = Packet::decode(bytes).map(|packet| packet.encode()) else {
         return false;
     };
-    assert_eq!(
-        Packet::decode(&encoded).map(|packet| packet.encode()),
-        Some(encoded)
-    );
+    assert_eq!(Packet::decode(&encoded).map(|packet| packet.encode()), Some(encoded));
     true
 }
 
@@ -160,10 +157,7 @@ impl Gossip {
             session: random.next().max(1),
             state: State::Alive,
         };
-        let me = Record {
-            claim,
-            profile: Arc::new(config.profile),
-        };
+        let me = Record { claim, profile: Arc::new(config.profile) };
         Self {
             view: View::new(me, config.has_lifeguard),
             outbox: Outbox {
@@ -281,11 +275,7 @@ impl Gossip {
     }
 
     fn spread(&mut self, fanout: usize) {
-        for id in self
-            .view
-            .table
-            .sample(fanout, &[self.view.me.claim.id], &mut self.random)
-        {
+        for id in self.view.table.sample(fanout, &[self.view.me.claim.id], &mut self.random) {
             if let Some(route) = Route::to(&self.view, id) {
                 self.outbox.send(&mut self.view, route, Message::Updates);
             }
@@ -295,51 +285,30 @@ impl Gossip {
     /// Validates a packet, merges what it says, and handles its message.
     fn receive(&mut self, now: Nanos, source: SocketAddr, bytes: &[u8]) -> Result<(), Rejection> {
         let (counter, body) = self.outbox.sealer.open(bytes)?;
-        let Packet {
-            to,
-            mut from,
-            message,
-            updates,
-        } = Packet::decode(&body).ok_or(Rejection::Malformed)?;
+        let Packet { to, mut from, message, updates } =
+            Packet::decode(&body).ok_or(Rejection::Malformed)?;
         let (me, sender) = (self.view.me.claim, from.claim);
         if to.id != me.id || sender.id == me.id || !self.view.admits(sender.id) {
             return Err(Rejection::Foreign);
         }
-        let mut reply = Route {
-            to: sender,
-            address: source,
-            size: 0..=body.len(),
-        };
-        let newer = self
-            .view
-            .claim(sender.id)
-            .filter(|known| known.with(State::Alive) > sender);
+        let mut reply = Route { to: sender, address: source, size: 0..=body.len() };
+        let newer = self.view.claim(sender.id).filter(|known| known.with(State::Alive) > sender);
         if to.session != me.session || newer.is_some() {
             if to.session == me.session {
                 // Otherwise two outdated processes could not correct each other. It is idempotent.
                 self.view.refute(now, to);
             }
-            self.correct(
-                &message,
-                reply,
-                newer.filter(|it| it.session != sender.session),
-            );
+            self.correct(&message, reply, newer.filter(|it| it.session != sender.session));
             let is_first_contact = to.session == 0;
             return is_first_contact.then_some(()).ok_or(Rejection::Replayed);
         }
         if from.profile.address.ip().is_unspecified() {
-            Arc::make_mut(&mut from.profile)
-                .address
-                .set_ip(source.ip().to_canonical());
+            Arc::make_mut(&mut from.profile).address.set_ip(source.ip().to_canonical());
         }
         // Safe before the replay check, because merging a record again changes nothing.
         self.view.merge(now, from, &[], Origin::Gossip);
         reply.to = self.view.claim(sender.id).ok_or(Rejection::Foreign)?;
-        let contact = self
-            .view
-            .contacts
-            .entry(sender.id)
-            .or_insert_with(|| Contact::new(source));
+        let contact = self.view.contacts.entry(sender.id).or_insert_with(|| Contact::new(source));
         if !contact.admit(counter) {
             return Err(Rejection::Replayed);
         }
@@ -351,14 +320,10 @@ impl Gossip {
             contact.round_trip = now.since(sent);
         }
         self.view.refute(now, to);
-        let origin = if matches!(message, Message::Page(_)) {
-            Origin::Sync
-        } else {
-            Origin::Gossip
-        };
+        let origin =
+            if matches!(message, Message::Page(_)) { Origin::Sync } else { Origin::Gossip };
         for update in updates {
-            self.view
-                .merge(now, update.record, &update.accusers, origin);
+            self.view.merge(now, update.record, &update.accusers, origin);
         }
         self.dispatch(now, message, reply);
         Ok(())
@@ -376,8 +341,7 @@ impl Gossip {
             Message::Hello(_) if rival.is_some() => (Message::Updates, 0),
             _ => return,
         };
-        self.outbox
-            .send_exactly(&self.view, reply.padded(size), answer, Vec::new());
+        self.outbox.send_exactly(&self.view, reply.padded(size), answer, Vec::new());
     }
 
     fn dispatch(&mut self, now: Nanos, message: Message, reply: Route) {
@@ -387,9 +351,9 @@ impl Gossip {
             Message::Ack(sent) | Message::Hello(sent) => {
                 self.prober.on_ack(from, sent, view, outbox)
             }
-            Message::IndirectPing(target) => self
-                .prober
-                .on_indirect_ping(now, target, reply, view, outbox),
+            Message::IndirectPing(target) => {
+                self.prober.on_indirect_ping(now, target, reply, view, outbox)
+            }
             Message::IndirectAck(target) => self.prober.on_indirect_ack(from, target, view),
             Message::Nack(target) => self.prober.on_nack(from, target),
             Message::Sync(cursor, digests) => {

@@ -27,19 +27,13 @@ impl Route {
         let record = view.table.get(id)?;
         Some(Self {
             to: record.claim,
-            address: view
-                .contacts
-                .get(&id)
-                .map_or(record.profile.address, |it| it.source),
+            address: view.contacts.get(&id).map_or(record.profile.address, |it| it.source),
             size: BASE_SIZE + record.size()..=BODY_SIZE_MAX,
         })
     }
 
     pub(super) fn padded(self, size: usize) -> Self {
-        Self {
-            size: size.max(*self.size.start())..=*self.size.end(),
-            ..self
-        }
+        Self { size: size.max(*self.size.start())..=*self.size.end(), ..self }
     }
 
     /// The bytes available for updates.
@@ -73,19 +67,10 @@ impl Outbox {
         if to.state == State::Suspect && !view.has_lifeguard {
             to.state = State::Alive;
         }
-        let mut body = Packet {
-            to,
-            from: view.me.clone(),
-            message,
-            updates,
-        }
-        .encode();
+        let mut body = Packet { to, from: view.me.clone(), message, updates }.encode();
         body.resize(body.len().max(*route.size.start()), 0);
         if route.size.contains(&body.len()) {
-            self.sends.push(Effect::Send {
-                to: route.address,
-                packet: self.sealer.seal(&body),
-            });
+            self.sends.push(Effect::Send { to: route.address, packet: self.sealer.seal(&body) });
         }
     }
 }

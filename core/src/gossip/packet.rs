@@ -117,9 +117,7 @@ impl Update {
     fn decode(input: &mut &[u8]) -> Option<Self> {
         let record = Record::decode(input)?;
         let count = byte(input).filter(|count| usize::from(*count) <= ACCUSER_COUNT_MAX)?;
-        let accusers = (0..count)
-            .map(|_| word(input).map(NodeId))
-            .collect::<Option<_>>()?;
+        let accusers = (0..count).map(|_| word(input).map(NodeId)).collect::<Option<_>>()?;
         Some(Self { record, accusers })
     }
 }
@@ -176,15 +174,8 @@ impl Packet {
             (9, id) => Message::Page(NodeId(id)),
             _ => return None,
         };
-        let updates = (0..byte(input)?)
-            .map(|_| Update::decode(input))
-            .collect::<Option<_>>()?;
-        Some(Self {
-            to,
-            from,
-            message,
-            updates,
-        })
+        let updates = (0..byte(input)?).map(|_| Update::decode(input)).collect::<Option<_>>()?;
+        Some(Self { to, from, message, updates })
     }
 }
 

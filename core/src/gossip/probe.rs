@@ -52,10 +52,7 @@ pub(super) struct Prober {
 
 /// The time for a whole probe: a period, or more for a distant member.
 fn probe_time(view: &View, target: NodeId) -> u64 {
-    let round_trip = view
-        .contacts
-        .get(&target)
-        .map_or(Nanos(0), |it| it.round_trip);
+    let round_trip = view.contacts.get(&target).map_or(Nanos(0), |it| it.round_trip);
     PERIOD.0.max(4 * round_trip.min(ROUND_TRIP_MAX).0)
 }
 
@@ -126,8 +123,7 @@ impl Prober {
         self.next_at = self.next_at.after(now.since(due));
         let target = probe.target.claim.id;
         probe.helpers =
-            view.table
-                .sample(HELPER_COUNT, &[view.me.claim.id, target], &mut self.random);
+            view.table.sample(HELPER_COUNT, &[view.me.claim.id, target], &mut self.random);
         for helper in &probe.helpers {
             if let Some(route) = Route::to(view, *helper) {
                 outbox.send(
@@ -153,8 +149,7 @@ impl Prober {
                     return view.table.get(id).cloned();
                 }
             } else if let Some(bucket) = self.random.take(&mut self.buckets) {
-                self.targets
-                    .extend(view.table.bucket(bucket).iter().map(|it| it.claim.id));
+                self.targets.extend(view.table.bucket(bucket).iter().map(|it| it.claim.id));
             } else {
                 self.buckets
                     .extend((0..BUCKET_COUNT).filter(|it| !view.table.bucket(*it).is_empty()));
@@ -171,17 +166,10 @@ impl Prober {
         view: &mut View,
         outbox: &mut Outbox,
     ) {
-        if self
-            .probe
-            .take_if(|it| it.target.claim.id == from && it.started <= sent)
-            .is_some()
-        {
+        if self.probe.take_if(|it| it.target.claim.id == from && it.started <= sent).is_some() {
             view.adjust_health_score(-1);
         }
-        for relay in self
-            .relays
-            .extract_if(.., |it| it.target == from && it.started <= sent)
-        {
+        for relay in self.relays.extract_if(.., |it| it.target == from && it.started <= sent) {
             outbox.send(view, relay.reply, Message::IndirectAck(from));
         }
     }
@@ -202,12 +190,7 @@ impl Prober {
             outbox.send(view, route, Message::Ping(now));
         }
         let nack_at = now.after(Nanos(probe_time(view, target) / 2));
-        self.relays.push(Relay {
-            target,
-            started: now,
-            nack_at,
-            reply,
-        });
+        self.relays.push(Relay { target, started: now, nack_at, reply });
     }
 
     pub(super) fn on_indirect_ack(&mut self, from: NodeId, target: NodeId, view: &mut View) {
@@ -221,11 +204,7 @@ impl Prober {
     }
 
     pub(super) fn on_nack(&mut self, from: NodeId, target: NodeId) {
-        if let Some(probe) = self
-            .probe
-            .as_mut()
-            .filter(|it| it.target.claim.id == target)
-        {
+        if let Some(probe) = self.probe.as_mut().filter(|it| it.target.claim.id == target) {
             probe.helpers.retain(|helper| *helper != from);
             probe.has_nack = true;
         }

@@ -52,12 +52,7 @@ fn nonce(packet: &[u8]) -> [u8; 24] {
 
 impl Sealer {
     pub(super) fn new(cluster: ClusterId, key: Option<Key>, entropy: u128) -> Self {
-        Self {
-            cluster: (cluster.0 as u64).to_le_bytes(),
-            key,
-            entropy,
-            counter: 0,
-        }
+        Self { cluster: (cluster.0 as u64).to_le_bytes(), key, entropy, counter: 0 }
     }
 
     pub(super) fn seal(&mut self, body: &[u8]) -> Vec<u8> {
@@ -72,8 +67,7 @@ impl Sealer {
         if let Some(key) = &self.key {
             let (header, body) = packet.split_at_mut(HEADER_SIZE);
             let tag =
-                key.cipher()
-                    .encrypt_inout_detached(&nonce(header).into(), header, body.into());
+                key.cipher().encrypt_inout_detached(&nonce(header).into(), header, body.into());
             packet.extend(tag.expect("a packet is far below the cipher's size limit"));
         } else {
             packet.extend(crc32c(&packet).to_le_bytes());
@@ -94,9 +88,8 @@ impl Sealer {
         }
         let body = match (header[SEALED_AT], &self.key) {
             (1, Some(key)) => {
-                let (body, tag) = rest
-                    .split_last_chunk::<TAG_SIZE>()
-                    .ok_or(Rejection::Malformed)?;
+                let (body, tag) =
+                    rest.split_last_chunk::<TAG_SIZE>().ok_or(Rejection::Malformed)?;
                 let mut body = body.to_vec();
                 key.cipher()
                     .decrypt_inout_detached(

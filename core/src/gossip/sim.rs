@@ -83,29 +83,17 @@ impl Network for VirtualNetwork {
         if self.cuts.contains(&(from, to)) || self.random.below(100) < self.loss_percent {
             return;
         }
-        let arriving = Datagram {
-            member: to,
-            remote: self.address(from),
-            ..datagram
-        };
+        let arriving = Datagram { member: to, remote: self.address(from), ..datagram };
         let count = 1 + usize::from(self.random.below(100) < self.duplicate_percent);
         for copy in std::iter::repeat_n(arriving, count) {
-            let at = self
-                .now
-                .after(self.latency)
-                .after(self.random.up_to(self.jitter));
+            let at = self.now.after(self.latency).after(self.random.up_to(self.jitter));
             self.in_flight.insert((at, self.random.next()), copy);
         }
     }
 
     fn receive(&mut self, deadline: Nanos) -> Option<Datagram> {
-        let next = self
-            .in_flight
-            .first_entry()
-            .filter(|next| next.key().0 <= deadline);
-        self.now = self
-            .now
-            .max(next.as_ref().map_or(deadline, |next| next.key().0));
+        let next = self.in_flight.first_entry().filter(|next| next.key().0 <= deadline);
+        self.now = self.now.max(next.as_ref().map_or(deadline, |next| next.key().0));
         next.map(|next| next.remove())
     }
 }
@@ -219,10 +207,7 @@ impl<N: Network> Cluster<N> {
         self.crash(member);
         self.hosts[member].gossip = Some(Gossip::new(self.now(), config));
         for seed in 0..SEED_COUNT.min(self.hosts.len()) {
-            self.step(
-                member,
-                Input::Seed(id_of(seed), &[self.network.address(seed)]),
-            );
+            self.step(member, Input::Seed(id_of(seed), &[self.network.address(seed)]));
         }
     }
 
@@ -230,13 +215,8 @@ impl<N: Network> Cluster<N> {
     pub fn start_joined(&mut self) {
         (0..self.hosts.len()).for_each(|member| self.start(member));
         let (now, mut table) = (self.now(), Table::new());
-        self.running()
-            .for_each(|it| table.insert(it.view.me.clone()));
-        for gossip in self
-            .hosts
-            .iter_mut()
-            .filter_map(|host| host.gossip.as_mut())
-        {
+        self.running().for_each(|it| table.insert(it.view.me.clone()));
+        for gossip in self.hosts.iter_mut().filter_map(|host| host.gossip.as_mut()) {
             gossip.view.table = table.clone();
             gossip.syncer.skip_join(now, &gossip.view);
         }
@@ -282,10 +262,7 @@ impl<N: Network> Cluster<N> {
     fn deliver(&mut self, datagram: Datagram) {
         let host = &mut self.hosts[datagram.member];
         if host.stall.is_none() {
-            self.step(
-                datagram.member,
-                Input::Packet(datagram.remote, &datagram.bytes),
-            );
+            self.step(datagram.member, Input::Packet(datagram.remote, &datagram.bytes));
         } else if host.unread.len() < BACKLOG_LENGTH_MAX {
             host.unread.push(datagram);
         }
@@ -309,24 +286,14 @@ impl<N: Network> Cluster<N> {
         }
         for effect in effects {
             match effect {
-                Effect::Send {
-                    to: remote,
-                    packet: bytes,
-                } => {
+                Effect::Send { to: remote, packet: bytes } => {
                     assert!(bytes.len() <= PACKET_SIZE_MAX);
                     if let Input::Packet(source, request) = input {
-                        assert!(
-                            remote != source || bytes.len() <= request.len(),
-                            "amplification"
-                        );
+                        assert!(remote != source || bytes.len() <= request.len(), "amplification");
                     }
                     self.totals.packets += 1;
                     self.totals.bytes += bytes.len() as u64;
-                    let datagram = Datagram {
-                        member,
-                        remote,
-                        bytes,
-                    };
+                    let datagram = Datagram { member, remote, bytes };
                     if host.stall.is_none() {
                         self.network.send(datagram);
                     } else if host.unsent.len() < BACKLOG_LENGTH_MAX {
@@ -336,11 +303,7 @@ impl<N: Network> Cluster<N> {
                 Effect::Changed(record) => match record.claim.state {
                     State::Suspect => self.totals.suspicions += 1,
                     State::Dead => {
-                        *self
-                            .totals
-                            .deaths
-                            .entry(record.claim.id.0 as usize - 1)
-                            .or_default() += 1
+                        *self.totals.deaths.entry(record.claim.id.0 as usize - 1).or_default() += 1
                     }
                     State::Alive | State::Left => {}
                 },
@@ -351,10 +314,7 @@ impl<N: Network> Cluster<N> {
 
     fn schedule(&mut self, member: usize) {
         let host = &mut self.hosts[member];
-        let deadline = host
-            .gossip
-            .as_ref()
-            .map_or(Nanos(u64::MAX), Gossip::deadline);
+        let deadline = host.gossip.as_ref().map_or(Nanos(u64::MAX), Gossip::deadline);
         self.timers.remove(&(host.wake_at, member));
         host.wake_at = match host.stall {
             None => deadline,

@@ -63,8 +63,7 @@ impl Suspicion {
             count => (count as f64).log((self.expected + 1) as f64),
         };
         let factor = UNCONFIRMED_FACTOR - (UNCONFIRMED_FACTOR - 1.0) * confirmed;
-        self.since
-            .after(Nanos((self.shortest * factor).round() as u64))
+        self.since.after(Nanos((self.shortest * factor).round() as u64))
     }
 }
 

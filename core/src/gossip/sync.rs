@@ -65,10 +65,7 @@ impl Syncer {
             self.reconnect(now, view, outbox);
         }
         if self.pull_at <= now {
-            self.partner = view
-                .table
-                .sample(1, &[view.me.claim.id], &mut self.random)
-                .pop();
+            self.partner = view.table.sample(1, &[view.me.claim.id], &mut self.random).pop();
             self.request_page(now, view, outbox);
         }
     }
@@ -83,18 +80,10 @@ impl Syncer {
             if known.is_none_or(|it| it.state != State::Alive)
                 && self.random.below(active_count) < RETRY_NODE_COUNT
             {
-                let to = known.unwrap_or(Claim {
-                    id,
-                    incarnation: 0,
-                    session: 0,
-                    state: State::Alive,
-                });
+                let to =
+                    known.unwrap_or(Claim { id, incarnation: 0, session: 0, state: State::Alive });
                 for &address in addresses {
-                    ping(Route {
-                        to,
-                        address,
-                        size: size..=size,
-                    });
+                    ping(Route { to, address, size: size..=size });
                 }
             }
         }
@@ -113,9 +102,7 @@ impl Syncer {
         };
         self.pull_at = now.after(RETRY_INTERVAL);
         // Digests leave out dead seeds, so the first pull asks for every bucket.
-        let digests = self
-            .synced_count
-            .map_or([u32::MAX; BUCKET_COUNT], |_| view.table.digests());
+        let digests = self.synced_count.map_or([u32::MAX; BUCKET_COUNT], |_| view.table.digests());
         let message = Message::Sync(self.cursor, Box::new(digests));
         outbox.send_exactly(view, route.padded(BODY_SIZE_MAX), message, Vec::new());
     }
@@ -137,15 +124,9 @@ impl Syncer {
         }
         let count = view.table.active_count();
         // While many members join, updates overflow the queues.
-        let is_growing = self
-            .synced_count
-            .replace(count)
-            .is_none_or(|before| count > before + before / 16);
-        self.pull_at = now.after(if is_growing {
-            RETRY_INTERVAL
-        } else {
-            SYNC_INTERVAL
-        });
+        let is_growing =
+            self.synced_count.replace(count).is_none_or(|before| count > before + before / 16);
+        self.pull_at = now.after(if is_growing { RETRY_INTERVAL } else { SYNC_INTERVAL });
         self.partner = None;
     }
 }
@@ -160,10 +141,7 @@ pub(super) fn send_page(
 ) {
     let (mut room, mut updates, mut next) = (reply.room(view), Vec::new(), NodeId(0));
     for record in view.table.differing(digests, from) {
-        let update = Update {
-            record: record.clone(),
-            accusers: Vec::new(),
-        };
+        let update = Update { record: record.clone(), accusers: Vec::new() };
         let Some(rest) = room.checked_sub(update.size()) else {
             next = record.claim.id;
             break;
@@ -172,10 +150,6 @@ pub(super) fn send_page(
         updates.push(update);
     }
     // The next request is a reply to this page, so it must not be larger.
-    let size = if next == NodeId(0) {
-        0
-    } else {
-        *reply.size.end()
-    };
+    let size = if next == NodeId(0) { 0 } else { *reply.size.end() };
     outbox.send_exactly(view, reply.padded(size), Message::Page(next), updates);
 }

@@ -27,9 +27,7 @@ fn bucket_of(id: NodeId) -> usize {
 
 fn hash(claim: Claim) -> u32 {
     let words = [claim.id.0, claim.incarnation, claim.session];
-    words
-        .into_iter()
-        .fold(0, |hash, word| Random::new(hash ^ word).next()) as u32
+    words.into_iter().fold(0, |hash, word| Random::new(hash ^ word).next()) as u32
 }
 
 impl Table {

@@ -110,10 +110,8 @@ impl View {
 
     pub(super) fn adjust_health_score(&mut self, change: i64) {
         if self.has_lifeguard {
-            self.health_score = self
-                .health_score
-                .saturating_add_signed(change)
-                .min(HEALTH_SCORE_MAX);
+            self.health_score =
+                self.health_score.saturating_add_signed(change).min(HEALTH_SCORE_MAX);
         }
     }
 
@@ -172,18 +170,12 @@ impl View {
         if self.table.active_count() + self.tombstones.len() < MEMBER_COUNT_MAX {
             return true;
         }
-        let evicted = self
-            .tombstones
-            .keys()
-            .copied()
-            .find(|id| !self.seeds.contains_key(id));
+        let evicted = self.tombstones.keys().copied().find(|id| !self.seeds.contains_key(id));
         evicted.inspect(|id| self.forget(*id)).is_some()
     }
 
     fn store(&mut self, now: Nanos, record: Record) {
-        let Claim {
-            id, session, state, ..
-        } = record.claim;
+        let Claim { id, session, state, .. } = record.claim;
         let known = self.claim(id);
         if known.is_some_and(|known| known.session != session) {
             self.contacts.remove(&id);
@@ -194,8 +186,7 @@ impl View {
         self.table.insert(record);
         self.suspicions.remove(&id);
         if state == State::Suspect {
-            self.suspicions
-                .insert(id, Suspicion::new(now, self.table.active_count()));
+            self.suspicions.insert(id, Suspicion::new(now, self.table.active_count()));
         }
         if !state.is_active() {
             self.tombstones.insert(id, now);
@@ -244,20 +235,13 @@ impl View {
 
     /// Stops suspicions from running out over a time in which this node could hear no refutation.
     pub(super) fn on_pause(&mut self, span: Nanos) {
-        self.suspicions
-            .values_mut()
-            .for_each(|it| it.postpone(span));
+        self.suspicions.values_mut().for_each(|it| it.postpone(span));
     }
 
     /// Declares overdue suspects dead, and forgets old tombstones.
     pub(super) fn expire(&mut self, now: Nanos) {
-        let overdue = self
-            .suspicions
-            .iter()
-            .filter(|(_, it)| it.deadline() <= now);
-        let overdue: Vec<_> = overdue
-            .filter_map(|(id, _)| self.table.get(*id).cloned())
-            .collect();
+        let overdue = self.suspicions.iter().filter(|(_, it)| it.deadline() <= now);
+        let overdue: Vec<_> = overdue.filter_map(|(id, _)| self.table.get(*id).cloned()).collect();
         for mut record in overdue {
             record.claim.state = State::Dead;
             self.enqueue(record.claim.id);
@@ -287,15 +271,8 @@ impl View {
         let mut updates = Vec::new();
         for (id, sent_count) in &mut self.queue {
             let update = Update {
-                record: self
-                    .table
-                    .get(*id)
-                    .expect("queued members are known")
-                    .clone(),
-                accusers: self
-                    .suspicions
-                    .get(id)
-                    .map_or(Vec::new(), |it| it.accusers().to_vec()),
+                record: self.table.get(*id).expect("queued members are known").clone(),
+                accusers: self.suspicions.get(id).map_or(Vec::new(), |it| it.accusers().to_vec()),
             };
             let Some(rest) = room.checked_sub(update.size()) else {
                 break;
@@ -306,8 +283,7 @@ impl View {
         }
         if !updates.is_empty() {
             let limit = TRANSMIT_FACTOR * ((self.table.active_count() + 1) as f64).log10().ceil();
-            self.queue
-                .retain(|(_, sent_count)| f64::from(*sent_count) < limit);
+            self.queue.retain(|(_, sent_count)| f64::from(*sent_count) < limit);
             self.queue.sort_by_key(|(_, sent_count)| *sent_count);
         }
         updates

@@ -179,11 +179,9 @@ pub enum LeaseRefusal {
 impl fmt::Display for LeaseRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Held(it) => write!(
-                f,
-                "lease {} is held by {}, with token {}",
-                it.name, it.holder, it.token
-            ),
+            Self::Held(it) => {
+                write!(f, "lease {} is held by {}, with token {}", it.name, it.holder, it.token)
+            }
             Self::UnknownLease => {
                 f.write_str("there is no such lease: it expired, was released, or never existed")
             }
@@ -278,9 +276,9 @@ impl Leases {
     pub fn has_reached(&self, name: &str, until: Until) -> bool {
         let lease = self.leases.get(name);
         match until {
-            Until::HeldBy(id) => lease
-                .and_then(|it| it.claims.front())
-                .is_some_and(|it| it.id == id),
+            Until::HeldBy(id) => {
+                lease.and_then(|it| it.claims.front()).is_some_and(|it| it.id == id)
+            }
             Until::TokenIsNot(token) => lease.map_or(0, |it| it.token) != token,
         }
     }
@@ -298,11 +296,7 @@ impl Leases {
 
     /// The leases of a cluster that is restored from a backup of these: none.
     pub(crate) fn restored(&self) -> Self {
-        Self {
-            last_token: self.last_token,
-            is_restored: true,
-            ..Self::default()
-        }
+        Self { last_token: self.last_token, is_restored: true, ..Self::default() }
     }
 
     /// A backup cannot know the tokens that were issued after it, by its own cluster or by earlier
@@ -334,21 +328,10 @@ impl Leases {
     fn execute(&mut self, command: Command, count_max: usize) -> Result<Answer, LeaseRefusal> {
         let renewed = self.sequence;
         let info = match command {
-            Command::Acquire {
-                name,
-                claim,
-                holder,
-                ttl_ms,
-                queue,
-            } => {
+            Command::Acquire { name, claim, holder, ttl_ms, queue } => {
                 self.acquire(
                     &name,
-                    Claim {
-                        id: claim,
-                        holder,
-                        ttl_ms,
-                        renewed,
-                    },
+                    Claim { id: claim, holder, ttl_ms, renewed },
                     queue,
                     count_max,
                 )?;
@@ -365,13 +348,9 @@ impl Leases {
             }
             Command::RenewAll(mut claims) => {
                 claims.retain(|(name, id)| {
-                    self.find(name, &Owner::Claim(*id))
-                        .map(|(_, it)| it.renewed = renewed)
-                        .is_err()
+                    self.find(name, &Owner::Claim(*id)).map(|(_, it)| it.renewed = renewed).is_err()
                 });
-                return Ok(Answer::Missing(
-                    claims.into_iter().map(|(_, id)| id).collect(),
-                ));
+                return Ok(Answer::Missing(claims.into_iter().map(|(_, id)| id).collect()));
             }
             Command::Expire(claims) => {
                 for (name, id, renewed) in claims {
@@ -410,10 +389,7 @@ impl Leases {
         }
         let lease = self.leases.entry(name.to_owned()).or_insert_with(|| {
             self.last_token += 1;
-            Lease {
-                token: self.last_token,
-                claims: VecDeque::with_capacity(1),
-            }
+            Lease { token: self.last_token, claims: VecDeque::with_capacity(1) }
         });
         lease.claims.push_back(new);
         self.claim_count += 1;
@@ -432,10 +408,7 @@ impl Leases {
         };
         let position =
             position.ok_or_else(|| LeaseRefusal::Held(self.get(name).expect("it exists")))?;
-        Ok((
-            position,
-            &mut self.leases.get_mut(name).expect("it exists").claims[position],
-        ))
+        Ok((position, &mut self.leases.get_mut(name).expect("it exists").claims[position]))
     }
 
     fn remove(&mut self, name: &str, position: usize) {

@@ -2,20 +2,11 @@ use super::*;
 use crate::id::Nanos;
 
 fn acquire(claim: u64, ttl_ms: u64, queue: bool) -> Command {
-    Command::Acquire {
-        name: "job".into(),
-        claim,
-        holder: format!("h{claim}"),
-        ttl_ms,
-        queue,
-    }
+    Command::Acquire { name: "job".into(), claim, holder: format!("h{claim}"), ttl_ms, queue }
 }
 
 fn release(owner: Owner) -> Command {
-    Command::Release {
-        name: "job".into(),
-        owner,
-    }
+    Command::Release { name: "job".into(), owner }
 }
 
 fn holder(leases: &Leases) -> Option<(u64, u64)> {
@@ -34,20 +25,13 @@ fn candidates_win_in_arrival_order_with_growing_tokens() {
     leases.apply(release(Owner::Claim(9)));
     for (claim, token) in [(7, 1), (3, 2), (5, 3)] {
         assert_eq!(holder(&leases), Some((claim, token)));
-        let woken: Vec<_> = (0..10)
-            .filter(|id| leases.has_reached("job", Until::HeldBy(*id)))
-            .collect();
+        let woken: Vec<_> =
+            (0..10).filter(|id| leases.has_reached("job", Until::HeldBy(*id))).collect();
         assert_eq!(woken, [claim]);
-        assert!(matches!(
-            leases.apply(release(Owner::Token(token - 1))),
-            Answer::Refused(_)
-        ));
+        assert!(matches!(leases.apply(release(Owner::Token(token - 1))), Answer::Refused(_)));
         leases.apply(release(Owner::Token(token)));
     }
-    assert_eq!(
-        leases.apply(release(Owner::Token(3))),
-        Answer::Refused(LeaseRefusal::UnknownLease)
-    );
+    assert_eq!(leases.apply(release(Owner::Token(3))), Answer::Refused(LeaseRefusal::UnknownLease));
     leases.apply(acquire(7, 1000, false));
     assert_eq!((holder(&leases), leases.claim_count), (Some((7, 4)), 1));
 }
@@ -62,10 +46,7 @@ fn an_expiry_waits_a_full_ttl_and_yields_to_a_later_renewal() {
     assert_eq!(expiries.poll(ms(5999), &leases), None);
     let overtaken = expiries.poll(ms(6000), &leases).unwrap();
     assert_eq!(
-        leases.apply(Command::RenewAll(vec![
-            ("job".into(), 1),
-            ("job".into(), 2)
-        ])),
+        leases.apply(Command::RenewAll(vec![("job".into(), 1), ("job".into(), 2)])),
         Answer::Missing(vec![2])
     );
     leases.apply(overtaken);
@@ -95,17 +76,9 @@ fn invalid_requests_get_typed_refusals() {
         );
     }
     for name in [String::new(), "a\nb".into(), "x".repeat(256)] {
-        let command = Command::Acquire {
-            name,
-            claim: 1,
-            holder: "h".into(),
-            ttl_ms: 1000,
-            queue: false,
-        };
-        assert_eq!(
-            leases.apply(command),
-            Answer::Refused(LeaseRefusal::InvalidName)
-        );
+        let command =
+            Command::Acquire { name, claim: 1, holder: "h".into(), ttl_ms: 1000, queue: false };
+        assert_eq!(leases.apply(command), Answer::Refused(LeaseRefusal::InvalidName));
     }
     assert_eq!(leases.list(), []);
 }

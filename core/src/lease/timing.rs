@@ -40,8 +40,7 @@ impl Tenure {
     /// The drift margin before the expiry.
     #[must_use]
     pub fn ends_at(&self) -> Nanos {
-        self.sent_at
-            .after(Nanos(self.ttl.0 / 100 * (100 - DRIFT_PERCENT_MAX)))
+        self.sent_at.after(Nanos(self.ttl.0 / 100 * (100 - DRIFT_PERCENT_MAX)))
     }
 }
 

@@ -90,11 +90,7 @@ pub struct Doubt {
 
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let flags = [
-            (self.log, "log"),
-            (self.vote, "vote"),
-            (self.holes, "holes"),
-        ];
+        let flags = [(self.log, "log"), (self.vote, "vote"), (self.holes, "holes")];
         let flags: Vec<_> = flags.iter().filter(|(is_set, _)| *is_set).collect();
         let flags: Vec<&str> = flags.iter().map(|(_, name)| *name).collect();
         f.write_str(&flags.join(", "))
@@ -103,11 +99,7 @@ impl fmt::Display for Doubt {
 
 impl Doubt {
     /// All flags set.
-    pub const ALL: Self = Self {
-        log: true,
-        vote: true,
-        holes: true,
-    };
+    pub const ALL: Self = Self { log: true, vote: true, holes: true };
 
     /// Whether any flag is set.
     #[must_use]
@@ -138,10 +130,6 @@ impl Doubt {
 
     /// Decodes the flags; `None` if an unknown bit is set.
     pub(crate) fn from_code(code: u8) -> Option<Self> {
-        (code < 8).then_some(Self {
-            log: code & 1 != 0,
-            vote: code & 2 != 0,
-            holes: code & 4 != 0,
-        })
+        (code < 8).then_some(Self { log: code & 1 != 0, vote: code & 2 != 0, holes: code & 4 != 0 })
     }
 }

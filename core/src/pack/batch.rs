@@ -117,12 +117,7 @@ impl Batch {
     #[must_use]
     pub fn unpack(index: &PackIndex, segment: Segment) -> Self {
         let is_needed = index.holds(segment) && !bugs::is_on(Bug::PiecesSurviveReplacement);
-        Self::new(
-            index,
-            is_needed.then_some((segment, None)).into_iter(),
-            &[],
-            false,
-        )
+        Self::new(index, is_needed.then_some((segment, None)).into_iter(), &[], false)
     }
 
     fn new(
@@ -138,9 +133,7 @@ impl Batch {
         }));
         let emptied = merges.iter().filter(|merge| merge.packed.is_some());
         let markers = emptied.map(|merge| (merge.segment, 0, Bytes::new()));
-        let small = small
-            .iter()
-            .map(|it| (it.segment, it.position, it.buffer.clone()));
+        let small = small.iter().map(|it| (it.segment, it.position, it.buffer.clone()));
         let (number, writes) = (index.next_number(), Vec::from_iter(markers.chain(small)));
         let mut steps = [
             (!merges.is_empty()).then_some(Step::Merge(merges)),
@@ -197,10 +190,7 @@ impl Merge {
 impl NewPack {
     /// Puts the file's bytes in `pack`, and returns its entries.
     pub fn encode(&self, pack: &mut Vec<u8>) -> Vec<Entry> {
-        let writes = self
-            .writes
-            .iter()
-            .map(|(segment, at, bytes)| (*segment, *at, &bytes[..]));
+        let writes = self.writes.iter().map(|(segment, at, bytes)| (*segment, *at, &bytes[..]));
         format::encode(&Vec::from_iter(writes), pack)
     }
 }

@@ -51,12 +51,8 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Ve
     }
     for &(segment, position, bytes) in writes {
         let stored_size = bytes.iter().rposition(|it| *it != 0).map_or(0, |at| at + 1);
-        let entry = Entry {
-            segment,
-            position,
-            size: bytes.len() as u32,
-            stored_size: stored_size as u32,
-        };
+        let entry =
+            Entry { segment, position, size: bytes.len() as u32, stored_size: stored_size as u32 };
         header.put_u32_le(segment.0.0);
         header.put_u32_le(segment.1);
         header.put_u64_le(position);
@@ -115,9 +111,7 @@ mod tests {
         bytes.resize(SECTOR_SIZE, 0);
         let mut pack = vec![1];
         let entries = encode(&[((GroupId(3), 4), 8192, &bytes)], &mut pack);
-        let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0]
-            .map(u32::to_le_bytes)
-            .concat();
+        let fields = [1, 1, 3, 4, 8192, 0, 4096, 10, 0].map(u32::to_le_bytes).concat();
         assert_eq!((&pack[..4], &pack[8..44]), (&b"RWPK"[..], &fields[..]));
         assert_eq!(pack[DATA_AT..], [7; 10]);
         assert_eq!(decode(&pack), Some(entries));

@@ -129,9 +129,7 @@ impl PackIndex {
     /// The part of a segment that is in packs, if any.
     #[must_use]
     pub fn packed(&self, segment: Segment) -> Option<Packed> {
-        Some(Packed {
-            pieces: self.segments.get(&segment)?.clone(),
-        })
+        Some(Packed { pieces: self.segments.get(&segment)?.clone() })
     }
 
     /// The first bytes of a segment, at or after a position, that are in a pack.
@@ -192,10 +190,7 @@ impl PackIndex {
 
     /// Up to `count` segments, those with the oldest pieces first.
     pub(super) fn oldest(&self, count: usize) -> Vec<Segment> {
-        let ages = self
-            .segments
-            .iter()
-            .map(|(it, pieces)| (pieces[0].pack, *it));
+        let ages = self.segments.iter().map(|(it, pieces)| (pieces[0].pack, *it));
         let mut ages: Vec<_> = ages.collect();
         ages.sort_unstable();
         ages.into_iter().take(count).map(|(_, it)| it).collect()

@@ -24,11 +24,7 @@ impl Default for Queue {
 
 impl Queue {
     pub(crate) fn new(wait_max: Nanos) -> Self {
-        Self {
-            writes: Vec::new(),
-            due: None,
-            wait_max,
-        }
+        Self { writes: Vec::new(), due: None, wait_max }
     }
 
     /// Adds a write that [`PackIndex::wants`](super::PackIndex::wants).

@@ -16,17 +16,9 @@ impl Raft {
         if first == self.config.me {
             self.timers.set(Timer::Election, self.now);
         } else {
-            let message = Message::VoteReply {
-                pre: true,
-                granted: true,
-                term: Term(1),
-                voter_term: Term(0),
-            };
-            out.list.push(Output::Send {
-                to: first,
-                message,
-                after: After::Now,
-            });
+            let message =
+                Message::VoteReply { pre: true, granted: true, term: Term(1), voter_term: Term(0) };
+            out.list.push(Output::Send { to: first, message, after: After::Now });
         }
     }
 
@@ -41,14 +33,7 @@ impl Raft {
         }
         let removed_in = self.removed_at.map_or(Term(0), |block| block.term);
         let term = Term(self.hard.term.max(removed_in).0 + FORGOTTEN_TERM_COUNT);
-        self.become_follower(
-            HardState {
-                term,
-                vote: Some(self.config.me),
-            },
-            None,
-            out,
-        );
+        self.become_follower(HardState { term, vote: Some(self.config.me) }, None, out);
     }
 
     /// Appends a configuration block without a leader, and campaigns in that configuration.

@@ -71,9 +71,7 @@ impl Raft {
         }
         let remaining = || self.electorate().filter(|voter| *voter != peer);
         let (count, me) = (remaining().count(), self.config.me);
-        let position = remaining()
-            .position(|voter| voter == me)
-            .expect("this node is a voter");
+        let position = remaining().position(|voter| voter == me).expect("this node is a voter");
         let rotation = self.config.group.0 as usize % count;
         let rank = (position + count - rotation) % count;
         if rank == 0 {
@@ -87,8 +85,7 @@ impl Raft {
     /// Delays an election that is due by a random time below `spread`.
     pub(crate) fn postpone_election(&mut self, now: Nanos, spread: Nanos) {
         if self.timers.is_due(Timer::Election, now) {
-            self.timers
-                .set(Timer::Election, now.after(self.random.below(spread)));
+            self.timers.set(Timer::Election, now.after(self.random.below(spread)));
         }
     }
 
@@ -97,11 +94,8 @@ impl Raft {
         self.pass(now);
         let usual = self.timeouts;
         if self.leader.is_none() && election < usual.election {
-            self.timeouts = Timeouts {
-                election,
-                spread: Timeouts::spread_of(election, usual.rtt),
-                ..usual
-            };
+            self.timeouts =
+                Timeouts { election, spread: Timeouts::spread_of(election, usual.rtt), ..usual };
             self.shorten_leaderless_wait();
             self.timeouts = usual;
         }
@@ -152,10 +146,7 @@ impl Raft {
     /// it returns (thesis 9.6).
     fn become_pre_candidate(&mut self, out: &mut Outbox) {
         assert!(!self.is_leader(), "a leader steps down first");
-        assert!(
-            self.recovery.is_none(),
-            "an unsure replica does not campaign"
-        );
+        assert!(self.recovery.is_none(), "an unsure replica does not campaign");
         #[cfg(feature = "sim")]
         if self.skips_pre_vote {
             return self.become_candidate(false, out);
@@ -167,14 +158,7 @@ impl Raft {
         self.role = RoleState::PreCandidate(votes);
         self.wait_for_leader();
         let term = Term(self.hard.term.0 + 1);
-        self.request_votes(
-            true,
-            VoteRequest {
-                transfer: false,
-                ..self.request(term)
-            },
-            out,
-        );
+        self.request_votes(true, VoteRequest { transfer: false, ..self.request(term) }, out);
         self.conclude(out);
     }
 
@@ -182,37 +166,20 @@ impl Raft {
     pub(super) fn become_candidate(&mut self, transfer: bool, out: &mut Outbox) {
         assert!(!self.is_leader(), "a leader does not campaign");
         let term = Term(self.hard.term.0 + 1);
-        self.persist(
-            HardState {
-                term,
-                vote: Some(self.config.me),
-            },
-            out,
-        );
+        self.persist(HardState { term, vote: Some(self.config.me) }, out);
         self.verified = Index(0);
         self.leader = None;
         self.heard_at = None;
-        self.role = RoleState::Candidate(Votes {
-            begun_at: self.now,
-            ..Votes::default()
-        });
+        self.role = RoleState::Candidate(Votes { begun_at: self.now, ..Votes::default() });
         self.candidacy_count = (self.candidacy_count + 1).min(CANDIDACY_COUNT_MAX);
         self.wait_for_votes();
         out.list.push(Output::SteppedDown { term, leader: None });
-        self.request_votes(
-            false,
-            VoteRequest {
-                transfer,
-                ..self.request(term)
-            },
-            out,
-        );
+        self.request_votes(false, VoteRequest { transfer, ..self.request(term) }, out);
     }
 
     fn wait_for_votes(&mut self) {
         self.wait_for_leader();
-        self.timers
-            .set(Timer::Election, self.now.after(self.vote_timeout()));
+        self.timers.set(Timer::Election, self.now.after(self.vote_timeout()));
     }
 
     /// How long a candidate waits for votes. Voters sync before they reply, which can outlast the
@@ -267,15 +234,7 @@ impl Raft {
         if granted && bugs::is_on(Bug::PreVoteResetsTimer) {
             self.wait_for_leader();
         }
-        self.reply_vote(
-            from,
-            VoteReply {
-                pre: true,
-                granted,
-                term: request.term,
-            },
-            out,
-        );
+        self.reply_vote(from, VoteReply { pre: true, granted, term: request.term }, out);
     }
 
     pub(super) fn on_vote_request(&mut self, from: NodeId, request: VoteRequest, out: &mut Outbox) {
@@ -285,36 +244,18 @@ impl Raft {
             // Adopt the term even if the vote is refused. Otherwise a candidate with a higher term
             // than all others could neither win nor accept their leader.
             let vote = (up_to_date || bugs::is_on(Bug::RefusedVoteStored)).then_some(from);
-            self.become_follower(
-                HardState {
-                    term: request.term,
-                    vote,
-                },
-                None,
-                out,
-            );
+            self.become_follower(HardState { term: request.term, vote }, None, out);
         } else if request.term == self.hard.term
             && self.hard.vote.is_none()
             && self.leader.is_none()
             && up_to_date
         {
-            let hard = HardState {
-                term: request.term,
-                vote: Some(from),
-            };
+            let hard = HardState { term: request.term, vote: Some(from) };
             self.become_follower(hard, None, out);
         }
         // A repeated request gets the same reply.
         let granted = request.term == self.hard.term && self.hard.vote == Some(from);
-        self.reply_vote(
-            from,
-            VoteReply {
-                pre: false,
-                granted,
-                term: request.term,
-            },
-            out,
-        );
+        self.reply_vote(from, VoteReply { pre: false, granted, term: request.term }, out);
     }
 
     pub(super) fn on_vote_reply(&mut self, from: NodeId, reply: VoteReply, out: &mut Outbox) {
@@ -342,10 +283,7 @@ impl Raft {
             panic!("an election is running");
         };
         let own = votes.list.get(&me);
-        match self
-            .membership()
-            .outcome(|node| votes.list.get(&node).copied())
-        {
+        match self.membership().outcome(|node| votes.list.get(&node).copied()) {
             quorum::Outcome::Won if own.is_none() => {}
             quorum::Outcome::Won if matches!(self.role, RoleState::Candidate(_)) => {
                 self.become_leader(out);
@@ -366,8 +304,7 @@ impl Raft {
         let pause = Nanos(doubled.min(self.timeouts.election.0));
         let rivals = Nanos(pause.0 * self.electorate().count() as u64);
         let spread = self.random.below(rivals.min(self.timeouts.spread));
-        self.timers
-            .set(Timer::Election, self.now.after(pause).after(spread));
+        self.timers.set(Timer::Election, self.now.after(pause).after(spread));
     }
 
     /// Whether to refuse votes because this node leads, or heard its leader recently
@@ -393,33 +330,17 @@ impl Raft {
 
     fn request(&self, term: Term) -> VoteRequest {
         let (last_index, last_term) = (self.tail.last_index(), self.tail.last_term());
-        VoteRequest {
-            term,
-            last_index,
-            last_term,
-            transfer: false,
-        }
+        VoteRequest { term, last_index, last_term, transfer: false }
     }
 
     fn request_votes(&self, pre: bool, request: VoteRequest, out: &mut Outbox) {
-        let VoteRequest {
-            term,
-            last_index,
-            last_term,
-            transfer,
-        } = request;
+        let VoteRequest { term, last_index, last_term, transfer } = request;
         // Requests wait until the candidate's own vote is durable.
         let after = match self.hard_pending {
             Some(lsn) if !pre => After::Stored(lsn),
             _ => After::Now,
         };
-        let message = Message::VoteRequest {
-            pre,
-            transfer,
-            term,
-            last_index,
-            last_term,
-        };
+        let message = Message::VoteRequest { pre, transfer, term, last_index, last_term };
         for to in self.electorate().filter(|voter| *voter != self.config.me) {
             out.list.push(Output::Send { to, message, after });
         }
@@ -427,19 +348,9 @@ impl Raft {
 
     fn reply_vote(&self, to: NodeId, reply: VoteReply, out: &mut Outbox) {
         let VoteReply { pre, granted, term } = reply;
-        assert!(
-            pre || !granted || self.hard.vote == Some(to),
-            "a term has at most one vote"
-        );
-        let message = Message::VoteReply {
-            pre,
-            granted,
-            term,
-            voter_term: self.hard.term,
-        };
-        let waits = self
-            .hard_pending
-            .filter(|_| !bugs::is_on(Bug::VoteSentBeforeSync));
+        assert!(pre || !granted || self.hard.vote == Some(to), "a term has at most one vote");
+        let message = Message::VoteReply { pre, granted, term, voter_term: self.hard.term };
+        let waits = self.hard_pending.filter(|_| !bugs::is_on(Bug::VoteSentBeforeSync));
         let after = waits.map_or(After::Now, After::Stored);
         out.list.push(Output::Send { to, message, after });
     }

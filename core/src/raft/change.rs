@@ -83,9 +83,7 @@ impl Raft {
     #[must_use]
     pub fn open(now: Nanos, config: &Config, stored: StoredReplica) -> Self {
         let mut entries = stored.configurations.into_iter();
-        let base = entries
-            .next()
-            .filter(|entry| entry.block.index <= stored.tail.base().index);
+        let base = entries.next().filter(|entry| entry.block.index <= stored.tail.base().index);
         let mut history = History::new(base.expect("the base has a configuration"));
         for mut entry in entries {
             if bugs::is_on(Bug::ReplayLeavesOneVoter) {
@@ -93,18 +91,9 @@ impl Raft {
             }
             history.push(entry, &stored.tail);
         }
-        let mut raft = Self::start(
-            now,
-            config,
-            history,
-            stored.hard,
-            stored.tail,
-            stored.commit,
-        );
+        let mut raft = Self::start(now, config, history, stored.hard, stored.tail, stored.commit);
         raft.is_fixed = false;
-        raft.removed_at = stored
-            .removed_at
-            .filter(|_| !bugs::is_on(Bug::RecreatedReplicaVotes));
+        raft.removed_at = stored.removed_at.filter(|_| !bugs::is_on(Bug::RecreatedReplicaVotes));
         if stored.doubt.is_any() {
             raft.become_unsure(stored.doubt, stored.doubt_number);
         }
@@ -177,10 +166,7 @@ impl Raft {
                 return Err(ChangeRefusal::Lagging(node));
             }
         }
-        if !target
-            .membership(self.config.me)
-            .is_quorum_with_me(|node| self.is_live(node))
-        {
+        if !target.membership(self.config.me).is_quorum_with_me(|node| self.is_live(node)) {
             return Err(ChangeRefusal::NoLiveQuorum);
         }
         Configuration::new(voters, current.voters(), learners).map_err(ChangeRefusal::Invalid)
@@ -192,11 +178,7 @@ impl Raft {
     pub fn advance_change(&mut self, now: Nanos, out: &mut Outbox) -> Option<Configuration> {
         self.pass(now);
         if self.must_hand_over() {
-            let live = self
-                .voters()
-                .iter()
-                .copied()
-                .filter(|node| self.is_live(*node));
+            let live = self.voters().iter().copied().filter(|node| self.is_live(*node));
             let best = live.max_by_key(|node| self.progress(*node).map(Progress::matched))?;
             // Refused only if a transfer is already running.
             let _ = self.transfer(now, best, out);
@@ -224,23 +206,11 @@ impl Raft {
             "only a planned configuration is proposed"
         );
         let index = self.propose(entry);
-        let block = BlockId {
-            index,
-            term: entry.term,
-        };
-        self.history.push(
-            ConfigurationEntry {
-                block,
-                configuration,
-            },
-            &self.tail,
-        );
+        let block = BlockId { index, term: entry.term };
+        self.history.push(ConfigurationEntry { block, configuration }, &self.tail);
         let peers = self.membership().others().map(|peer| {
             let known = self.progress(peer).cloned();
-            (
-                peer,
-                known.unwrap_or_else(|| Progress::new(self.now, index)),
-            )
+            (peer, known.unwrap_or_else(|| Progress::new(self.now, index)))
         });
         let peers = peers.collect();
         if let RoleState::Leader(leader) = &mut self.role {
@@ -299,8 +269,7 @@ impl Raft {
 
     /// Whether the log has yet to reach the block that removed an earlier replica on this node.
     pub(super) fn is_rejoining(&self) -> bool {
-        self.removed_at
-            .is_some_and(|block| self.log_end() < (block.term, block.index))
+        self.removed_at.is_some_and(|block| self.log_end() < (block.term, block.index))
     }
 
     pub(super) fn may_campaign(&self) -> bool {

@@ -20,14 +20,8 @@ impl ConfigurationEntry {
     /// The configuration of an empty log.
     #[must_use]
     pub fn founding(configuration: Configuration) -> Self {
-        let block = BlockId {
-            index: Index(0),
-            term: Term(0),
-        };
-        Self {
-            block,
-            configuration,
-        }
+        let block = BlockId { index: Index(0), term: Term(0) };
+        Self { block, configuration }
     }
 
     pub(super) fn is_newer_than(&self, other: &Self) -> bool {
@@ -46,10 +40,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(base: ConfigurationEntry) -> Self {
-        Self {
-            earlier: Vec::new(),
-            latest: base,
-        }
+        Self { earlier: Vec::new(), latest: base }
     }
 
     pub(super) fn latest(&self) -> &ConfigurationEntry {
@@ -58,35 +49,22 @@ impl History {
 
     /// The configuration in effect at `index`; `None` if it has been compacted away.
     pub(super) fn at(&self, index: Index) -> Option<&ConfigurationEntry> {
-        self.earlier
-            .iter()
-            .chain([&self.latest])
-            .rfind(|entry| entry.block.index <= index)
+        self.earlier.iter().chain([&self.latest]).rfind(|entry| entry.block.index <= index)
     }
 
     /// The newest configuration known to be committed. A leader appends a configuration only after
     /// the previous one has committed, so only the latest depends on `commit`.
     pub(super) fn committed(&self, commit: Index) -> &ConfigurationEntry {
-        let previous = self
-            .earlier
-            .last()
-            .filter(|_| self.latest.block.index > commit);
+        let previous = self.earlier.last().filter(|_| self.latest.block.index > commit);
         previous.unwrap_or(&self.latest)
     }
 
     /// Records the configuration of a block that is already in `tail`.
     pub(super) fn push(&mut self, entry: ConfigurationEntry, tail: &Tail) {
         let BlockId { index, term } = entry.block;
-        assert!(
-            index > self.latest.block.index,
-            "configurations arrive in log order"
-        );
-        assert!(
-            tail.term_at(index) == Some(term),
-            "a configuration's block is in the log"
-        );
-        self.earlier
-            .push(std::mem::replace(&mut self.latest, entry));
+        assert!(index > self.latest.block.index, "configurations arrive in log order");
+        assert!(tail.term_at(index) == Some(term), "a configuration's block is in the log");
+        self.earlier.push(std::mem::replace(&mut self.latest, entry));
     }
 
     pub(super) fn truncate_from(&mut self, index: Index) {

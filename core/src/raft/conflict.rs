@@ -24,9 +24,7 @@ pub(super) struct Hint {
 pub(super) fn hint(tail: &Tail, commit: Index, prev_index: Index, prev_term: Term) -> Hint {
     let start = prev_index.min(tail.last_index());
     let index = last_within(tail, start, prev_term).max(commit);
-    let term = tail
-        .term_at(index)
-        .expect("the commit index is in the tail or its base");
+    let term = tail.term_at(index).expect("the commit index is in the tail or its base");
     Hint { index, term }
 }
 
@@ -36,11 +34,8 @@ pub(super) fn hint(tail: &Tail, commit: Index, prev_index: Index, prev_term: Ter
 pub(super) fn next(tail: &Tail, prev_index: Index, hint: Hint) -> Index {
     assert!(prev_index > Index(0), "all logs match at index 0");
     let start = hint.index.min(prev_index).min(tail.last_index());
-    let matched = if start < tail.base().index {
-        start
-    } else {
-        last_within(tail, start, hint.term)
-    };
+    let matched =
+        if start < tail.base().index { start } else { last_within(tail, start, hint.term) };
     matched.next().min(prev_index)
 }
 
@@ -50,10 +45,7 @@ fn last_within(tail: &Tail, start: Index, term: Term) -> Index {
     // Binary search, since terms never decrease. Invariant: the result is in `low..=high`.
     while low < high {
         let middle = low + (high - low).div_ceil(2);
-        if tail
-            .term_at(Index(middle))
-            .is_some_and(|found| found <= term)
-        {
+        if tail.term_at(Index(middle)).is_some_and(|found| found <= term) {
             low = middle;
         } else {
             high = middle - 1;
@@ -169,13 +161,7 @@ mod tests {
         follower_terms.extend([2; 400]);
         let (leader, follower) = (tail(&leader_terms, 0), tail(&follower_terms, 0));
         let found = hint(&follower, Index(0), Index(510), Term(3));
-        assert_eq!(
-            found,
-            Hint {
-                index: Index(410),
-                term: Term(2)
-            }
-        );
+        assert_eq!(found, Hint { index: Index(410), term: Term(2) });
         assert_eq!(next(&leader, Index(510), found), Index(11));
     }
 

@@ -45,9 +45,7 @@ impl Raft {
         );
         let fresh = |heard_at: Nanos| heard_at.after(Timeouts::DEFAULT.election) > self.now;
         let heard_long_ago = Nanos(NOW.0 - Timeouts::DEFAULT.election.0);
-        self.heard_at = self
-            .heard_at
-            .map(|at| if fresh(at) { NOW } else { heard_long_ago });
+        self.heard_at = self.heard_at.map(|at| if fresh(at) { NOW } else { heard_long_ago });
         for (timer, due) in [
             (Timer::Election, ELECTION_DUE),
             (Timer::Transfer, HANDOVER_DUE),
@@ -87,10 +85,7 @@ impl Raft {
         let lower = |lsn: Lsn| Lsn(lsn.0.saturating_sub(span));
         let mut tail = Tail::new(self.tail.base());
         for (_, entry) in self.tail.entries() {
-            let place = Place {
-                lsn: lower(entry.place.lsn),
-                ..entry.place
-            };
+            let place = Place { lsn: lower(entry.place.lsn), ..entry.place };
             tail.push(Entry { place, ..*entry });
         }
         self.tail = tail;
@@ -106,10 +101,7 @@ impl Raft {
         let mut renamed = self.clone();
         let mut voters: Vec<_> = self.voters().iter().copied().map(&name).collect();
         voters.sort_unstable();
-        assert!(
-            voters == self.voters(),
-            "the renaming is a permutation of the voters"
-        );
+        assert!(voters == self.voters(), "the renaming is a permutation of the voters");
         renamed.config.me = name(self.config.me);
         renamed.hard.vote = self.hard.vote.map(&name);
         renamed.leader = self.leader.map(&name);
@@ -139,8 +131,5 @@ impl Raft {
 }
 
 fn rename_keys<T: Copy>(map: &mut BTreeMap<NodeId, T>, name: impl Fn(NodeId) -> NodeId) {
-    *map = map
-        .iter()
-        .map(|(node, value)| (name(*node), *value))
-        .collect();
+    *map = map.iter().map(|(node, value)| (name(*node), *value)).collect();
 }

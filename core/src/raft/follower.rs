@@ -45,10 +45,7 @@ impl Raft {
         if request.term < self.hard.term {
             // Reply with the current term, so that a deposed leader steps down. Send no index: the sender may
             // lead this term by now, and would mistake the reply for a current rejection.
-            let hint = conflict::Hint {
-                index: Index(0),
-                term: Term(0),
-            };
+            let hint = conflict::Hint { index: Index(0), term: Term(0) };
             self.refuse_append(from, Index(0), hint, out);
             return None;
         }
@@ -107,15 +104,9 @@ impl Raft {
             panic!("only a follower copies blocks");
         };
         let appending = appending.take().expect("append_entries() accepted blocks");
-        assert!(
-            entries.len() <= appending.count,
-            "more blocks than were accepted"
-        );
+        assert!(entries.len() <= appending.count, "more blocks than were accepted");
         for entry in entries {
-            assert!(
-                entry.place.lsn <= out.lsn,
-                "no block is in a future write batch"
-            );
+            assert!(entry.place.lsn <= out.lsn, "no block is in a future write batch");
             self.push(*entry);
         }
         for entry in configurations {
@@ -123,12 +114,7 @@ impl Raft {
             self.history.push(entry.clone(), &self.tail);
         }
         self.verified = self.verified.max(self.tail.last_index());
-        self.ack_append(
-            appending.leader,
-            self.tail.last_index(),
-            appending.prev_index,
-            out,
-        );
+        self.ack_append(appending.leader, self.tail.last_index(), appending.prev_index, out);
         self.maybe_commit_verified(appending.commit, out);
         self.maybe_recover_log(out);
     }
@@ -144,11 +130,7 @@ impl Raft {
             && !self.doubt().vote
             && self.maybe_follow(from, beat.term, out);
         if !followed {
-            return BeatAck {
-                term: self.hard.term,
-                round: 0,
-                durable: Index(0),
-            };
+            return BeatAck { term: self.hard.term, round: 0, durable: Index(0) };
         }
         if !bugs::is_on(Bug::HeartbeatOmitsCommit) {
             self.maybe_commit_verified(beat.commit, out);
@@ -159,19 +141,12 @@ impl Raft {
             Some(_) => Index(0),
             None => self.known_index().min(self.durable()),
         };
-        BeatAck {
-            term: self.hard.term,
-            round: beat.round,
-            durable,
-        }
+        BeatAck { term: self.hard.term, round: beat.round, durable }
     }
 
     /// Follows `from` as the leader of `term`. Returns false if that term already has another leader.
     pub(super) fn maybe_follow(&mut self, from: NodeId, term: Term, out: &mut Outbox) -> bool {
-        assert!(
-            term >= self.hard.term,
-            "requests of older terms were rejected earlier"
-        );
+        assert!(term >= self.hard.term, "requests of older terms were rejected earlier");
         if term > self.hard.term {
             self.become_follower(HardState { term, vote: None }, Some(from), out);
         }
@@ -199,8 +174,7 @@ impl Raft {
     pub fn heard_leader(&mut self, at: Nanos) {
         if self.heard_at.is_some_and(|heard_at| heard_at < at) {
             self.heard_at = Some(at);
-            self.timers
-                .set(Timer::Election, at.after(self.election_timeout()));
+            self.timers.set(Timer::Election, at.after(self.election_timeout()));
         }
     }
 
@@ -214,8 +188,7 @@ impl Raft {
     /// Restarts the election timer with new jitter.
     pub(super) fn wait_for_leader(&mut self) {
         self.jitter = self.random.next() as u32;
-        self.timers
-            .set(Timer::Election, self.now.after(self.election_timeout()));
+        self.timers.set(Timer::Election, self.now.after(self.election_timeout()));
     }
 
     /// The election timeout plus the current jitter.
@@ -251,10 +224,7 @@ impl Raft {
     ) -> Option<Accepted> {
         let blocks = request.blocks;
         let here = |index, term| self.matches_at(index, term);
-        let mut skip = blocks
-            .iter()
-            .take_while(|block| here(block.index, block.term))
-            .count();
+        let mut skip = blocks.iter().take_while(|block| here(block.index, block.term)).count();
         if bugs::is_on(Bug::MatchingSuffixTruncated) && request.prev_index >= self.commit {
             (skip, self.verified) = (0, request.prev_index);
         }
@@ -279,14 +249,8 @@ impl Raft {
             self.maybe_commit_verified(request.commit, out);
             return None;
         }
-        assert!(
-            matched >= self.tail.base().index,
-            "new blocks follow the last"
-        );
-        assert!(
-            matched == self.tail.last_index(),
-            "new blocks follow the last"
-        );
+        assert!(matched >= self.tail.base().index, "new blocks follow the last");
+        assert!(matched == self.tail.last_index(), "new blocks follow the last");
         let RoleState::Follower { appending } = &mut self.role else {
             panic!("only a follower accepts blocks");
         };
@@ -311,26 +275,14 @@ impl Raft {
     }
 
     pub(super) fn ack_append(&self, to: NodeId, index: Index, prev_index: Index, out: &mut Outbox) {
-        assert!(
-            index <= self.known_index(),
-            "only matching blocks are acknowledged"
-        );
+        assert!(index <= self.known_index(), "only matching blocks are acknowledged");
         let term = self.hard.term;
-        let message = Message::AppendAck {
-            term,
-            matched: true,
-            index,
-            conflict_term: Term(0),
-            prev_index,
-        };
+        let message =
+            Message::AppendAck { term, matched: true, index, conflict_term: Term(0), prev_index };
         out.list.push(Output::Send {
             to,
             message,
-            after: if bugs::is_on(Bug::AckBeforeSync) {
-                After::Now
-            } else {
-                self.after(index)
-            },
+            after: if bugs::is_on(Bug::AckBeforeSync) { After::Now } else { self.after(index) },
         });
     }
 

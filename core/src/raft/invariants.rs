@@ -62,22 +62,10 @@ fn check_state(raft: &Raft) {
     let (base, last) = (raft.tail.base().index, raft.tail.last_index());
     assert!(base <= raft.commit, "the base is committed");
     assert!(raft.commit <= last, "the commit index is within the log");
-    assert!(
-        raft.durable() <= last,
-        "the durable index is within the log"
-    );
-    assert!(
-        raft.durable() >= base || raft.installing.is_some(),
-        "segments are durable"
-    );
-    assert!(
-        raft.verified <= last.max(raft.commit),
-        "the verified index is within the log"
-    );
-    assert!(
-        raft.tail.last_term() <= raft.hard.term,
-        "no block is newer than the term"
-    );
+    assert!(raft.durable() <= last, "the durable index is within the log");
+    assert!(raft.durable() >= base || raft.installing.is_some(), "segments are durable");
+    assert!(raft.verified <= last.max(raft.commit), "the verified index is within the log");
+    assert!(raft.tail.last_term() <= raft.hard.term, "no block is newer than the term");
     let mut term = raft.tail.base().term;
     for index in base.0 + 1..=last.0 {
         let entry = raft.tail.entry(Index(index)).expect("the tail is dense");
@@ -93,44 +81,25 @@ fn check_state(raft: &Raft) {
     }
     match &raft.role {
         RoleState::Leader(leader) => {
-            assert!(
-                raft.leader == Some(raft.config.me),
-                "a leader's known leader is itself"
-            );
-            assert!(
-                raft.hard.vote == Some(raft.config.me),
-                "a leader voted for itself"
-            );
+            assert!(raft.leader == Some(raft.config.me), "a leader's known leader is itself");
+            assert!(raft.hard.vote == Some(raft.config.me), "a leader voted for itself");
             assert!(raft.hard_pending.is_none(), "a leader's term is durable");
+            assert!(raft.heard_at.is_none(), "a leader has no contact with another leader");
             assert!(
-                raft.heard_at.is_none(),
-                "a leader has no contact with another leader"
-            );
-            assert!(
-                leader
-                    .peers
-                    .iter()
-                    .map(|(node, _)| *node)
-                    .eq(raft.membership().others()),
+                leader.peers.iter().map(|(node, _)| *node).eq(raft.membership().others()),
                 "a leader tracks exactly the other members"
             );
             leader.assert_valid(last);
         }
         RoleState::Candidate(_) => {
             assert!(raft.leader.is_none(), "a candidate follows nobody");
-            assert!(
-                raft.hard.vote == Some(raft.config.me),
-                "a candidate votes for itself"
-            );
+            assert!(raft.hard.vote == Some(raft.config.me), "a candidate votes for itself");
         }
         RoleState::PreCandidate(_) => {
             assert!(raft.leader.is_none(), "a pre-candidate follows nobody");
         }
         RoleState::Follower { .. } => {
-            assert!(
-                raft.leader != Some(raft.config.me),
-                "a follower does not follow itself"
-            );
+            assert!(raft.leader != Some(raft.config.me), "a follower does not follow itself");
             assert!(
                 raft.heard_at.is_none() || raft.leader.is_some(),
                 "leader contact implies a known leader"
@@ -141,17 +110,11 @@ fn check_state(raft: &Raft) {
 
 fn check_delta(before: &Seen, after: &Seen, raft: &Raft) {
     assert!(after.hard.term >= before.hard.term, "terms never go down");
-    assert!(
-        after.commit >= before.commit,
-        "the commit index never goes down"
-    );
+    assert!(after.commit >= before.commit, "the commit index never goes down");
     assert!(after.base >= before.base, "the base never goes down");
     assert!(after.round >= before.round, "rounds never go down");
     let is_same = raft.tail.term_at(before.commit) == before.commit_term;
-    assert!(
-        is_same || before.commit < after.base,
-        "committed blocks never change"
-    );
+    assert!(is_same || before.commit < after.base, "committed blocks never change");
     if after.hard.term > before.hard.term {
         return;
     }
@@ -176,9 +139,6 @@ fn check_delta(before: &Seen, after: &Seen, raft: &Raft) {
             let (_, is) = after.matched.iter().find(|(other, _)| other == node)?;
             Some((was, is))
         });
-        assert!(
-            pairs.all(|(was, is)| is >= was),
-            "match never goes down in a leadership"
-        );
+        assert!(pairs.all(|(was, is)| is >= was), "match never goes down in a leadership");
     }
 }

@@ -40,17 +40,11 @@ pub(super) struct AppendReply {
 
 impl Leader {
     pub(super) fn progress(&self, peer: NodeId) -> Option<&Progress> {
-        self.peers
-            .iter()
-            .find(|(node, _)| *node == peer)
-            .map(|(_, progress)| progress)
+        self.peers.iter().find(|(node, _)| *node == peer).map(|(_, progress)| progress)
     }
 
     pub(super) fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
-        self.peers
-            .iter_mut()
-            .find(|(node, _)| *node == peer)
-            .map(|(_, progress)| progress)
+        self.peers.iter_mut().find(|(node, _)| *node == peer).map(|(_, progress)| progress)
     }
 
     pub(super) fn progresses(&self) -> impl Iterator<Item = &Progress> {
@@ -89,10 +83,7 @@ impl Leader {
     pub(super) fn assert_valid(&self, last: Index) {
         for progress in self.progresses() {
             progress.assert_valid();
-            assert!(
-                progress.matched() <= last,
-                "a match index is within the leader's log"
-            );
+            assert!(progress.matched() <= last, "a match index is within the leader's log");
             assert!(
                 progress.next() <= last.next(),
                 "a next index is at most one past the leader's log"
@@ -104,66 +95,36 @@ impl Leader {
 
 impl Raft {
     pub(super) fn become_leader(&mut self, out: &mut Outbox) {
-        assert!(
-            matches!(self.role, RoleState::Candidate(_)),
-            "only a candidate becomes leader"
-        );
-        assert!(
-            self.hard.vote == Some(self.config.me),
-            "a leader voted for itself"
-        );
+        assert!(matches!(self.role, RoleState::Candidate(_)), "only a candidate becomes leader");
+        assert!(self.hard.vote == Some(self.config.me), "a leader voted for itself");
         // Blocks of this term are sent without waiting for the disk, so the term must survive a crash.
         assert!(self.hard_pending.is_none(), "a leader's vote is durable");
         let next = self.tail.last_index().next();
-        let peers = self
-            .membership()
-            .others()
-            .map(|peer| (peer, Progress::new(self.now, next)))
-            .collect();
+        let peers =
+            self.membership().others().map(|peer| (peer, Progress::new(self.now, next))).collect();
         let mut uncommitted_size = 0;
         for index in self.commit.0 + 1..next.0 {
-            uncommitted_size += self
-                .tail
-                .entry(Index(index))
-                .map_or(0, |entry| entry.size.into());
+            uncommitted_size += self.tail.entry(Index(index)).map_or(0, |entry| entry.size.into());
         }
         let reads = Reads::default();
-        let leader = Leader {
-            peers,
-            reads,
-            handover: None,
-            uncommitted_size,
-        };
+        let leader = Leader { peers, reads, handover: None, uncommitted_size };
         self.role = RoleState::Leader(Box::new(leader));
         self.leader = Some(self.config.me);
         self.heard_at = None;
         self.attempt_count = 0;
         self.candidacy_count = 0;
         self.timers.stop(Timer::Election);
-        out.list.push(Output::BecameLeader {
-            term: self.hard.term,
-        });
+        out.list.push(Output::BecameLeader { term: self.hard.term });
         out.list.push(Output::BeatNow);
     }
 
     /// Appends a block that the caller has added to the open write batch, and returns its index.
     /// The next [`Raft::flush`] replicates it.
     pub fn propose(&mut self, entry: Entry) -> Index {
-        assert!(
-            entry.term == self.hard.term,
-            "a leader proposes blocks of its own term"
-        );
-        assert!(
-            entry.size as usize <= BLOCK_SIZE_MAX,
-            "a block fits a frame"
-        );
-        let RoleState::Leader(leader) = &mut self.role else {
-            panic!("only a leader proposes")
-        };
-        assert!(
-            leader.handover.is_none(),
-            "nothing is proposed during a transfer"
-        );
+        assert!(entry.term == self.hard.term, "a leader proposes blocks of its own term");
+        assert!(entry.size as usize <= BLOCK_SIZE_MAX, "a block fits a frame");
+        let RoleState::Leader(leader) = &mut self.role else { panic!("only a leader proposes") };
+        assert!(leader.handover.is_none(), "nothing is proposed during a transfer");
         leader.uncommitted_size += u64::from(entry.size);
         self.push(entry);
         self.tail.last_index()
@@ -173,9 +134,7 @@ impl Raft {
     /// commits the backlog.
     pub fn can_propose(&self) -> Result<(), ProposeRefusal> {
         let RoleState::Leader(leader) = &self.role else {
-            return Err(ProposeRefusal::NotLeader {
-                leader: self.leader,
-            });
+            return Err(ProposeRefusal::NotLeader { leader: self.leader });
         };
         if leader.handover.is_some() {
             return Err(ProposeRefusal::Transferring);
@@ -231,10 +190,7 @@ impl Raft {
             return;
         }
         if ack.term > self.hard.term {
-            let hard = HardState {
-                term: ack.term,
-                vote: None,
-            };
+            let hard = HardState { term: ack.term, vote: None };
             self.become_follower(hard, None, out);
             return;
         }
@@ -254,10 +210,7 @@ impl Raft {
     /// Sends an empty append to a restarted peer of an idle log. The peer has forgotten how far its
     /// log matches, and accepts no commit index until it knows.
     fn maybe_probe_restarted(&mut self, to: NodeId, known: Index, out: &mut Outbox) {
-        let last = BlockId {
-            index: self.tail.last_index(),
-            term: self.tail.last_term(),
-        };
+        let last = BlockId { index: self.tail.last_index(), term: self.tail.last_term() };
         let Some(progress) = self.progress(to) else {
             return;
         };
@@ -315,10 +268,7 @@ impl Raft {
     /// Reports that a peer was told to fetch the committed blocks through `through` from another replica.
     pub fn referred(&mut self, now: Nanos, peer: NodeId, through: Index) {
         self.pass(now);
-        assert!(
-            through <= self.commit,
-            "a referral covers only committed blocks"
-        );
+        assert!(through <= self.commit, "a referral covers only committed blocks");
         let now = self.now;
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress_mut(peer)
@@ -347,10 +297,7 @@ impl Raft {
             && let Some(progress) = leader.progress_mut(peer)
             && progress.missed(first)
         {
-            out.list.push(Output::CatchUp {
-                to: peer,
-                next: first,
-            });
+            out.list.push(Output::CatchUp { to: peer, next: first });
         }
     }
 
@@ -379,24 +326,18 @@ impl Raft {
         if bugs::is_on(Bug::DepartingLeaderCountsItself) && !self.voters().contains(&self.config.me)
         {
             let other = |node| leader.progress(node).filter(|_| node != self.voters()[0]);
-            heard_at = self
-                .membership()
-                .reached(|node| other(node).map_or(never, Progress::heard_at));
+            heard_at =
+                self.membership().reached(|node| other(node).map_or(never, Progress::heard_at));
         }
         (heard_at < never).then(|| heard_at.after(self.timeouts.election))
     }
 
     pub(super) fn tick_leader(&mut self, out: &mut Outbox) {
         let now = self.now;
-        let RoleState::Leader(leader) = &self.role else {
-            panic!("this node leads")
-        };
+        let RoleState::Leader(leader) = &self.role else { panic!("this node leads") };
         // Check-quorum: a leader that cannot reach a quorum may have been replaced. It steps down,
         // so that it neither keeps clients waiting nor refuses its vote to a successor.
-        if self
-            .quorum_deadline(leader)
-            .is_some_and(|deadline| deadline <= now)
-        {
+        if self.quorum_deadline(leader).is_some_and(|deadline| deadline <= now) {
             self.become_follower(self.hard, None, out);
             return;
         }
@@ -412,9 +353,7 @@ impl Raft {
     /// arrived.
     fn maybe_retransmit(&mut self, to: NodeId, out: &mut Outbox) {
         let (now, timeouts) = (self.now, self.timeouts);
-        let RoleState::Leader(leader) = &mut self.role else {
-            panic!("this node leads")
-        };
+        let RoleState::Leader(leader) = &mut self.role else { panic!("this node leads") };
         let progress = leader.progress_mut(to).expect("the node is a peer");
         if progress.maybe_retransmit(now, &timeouts)
             && let Some(last) = progress.loss_check()
@@ -452,14 +391,9 @@ impl Raft {
             self.is_well_formed(false);
             return;
         }
-        let hint = conflict::Hint {
-            index: reply.index,
-            term: reply.conflict_term,
-        };
+        let hint = conflict::Hint { index: reply.index, term: reply.conflict_term };
         let next = conflict::next(&self.tail, reply.prev_index, hint);
-        let RoleState::Leader(leader) = &mut self.role else {
-            panic!("this node leads")
-        };
+        let RoleState::Leader(leader) = &mut self.role else { panic!("this node leads") };
         let progress = leader.progress_mut(from).expect("the sender is a peer");
         progress.on_rejected(now, reply.prev_index, next);
     }
@@ -490,9 +424,7 @@ impl Raft {
             return;
         }
         let now = self.now;
-        let RoleState::Leader(leader) = &mut self.role else {
-            panic!("this node leads")
-        };
+        let RoleState::Leader(leader) = &mut self.role else { panic!("this node leads") };
         let progress = leader.progress_mut(from).expect("the sender is a peer");
         if progress.maybe_match(now, index) {
             self.maybe_commit(out);
@@ -506,21 +438,14 @@ impl Raft {
     pub(super) fn maybe_commit(&mut self, out: &mut Outbox) {
         let unstored = bugs::is_on(Bug::NoOpCountedBeforeSync)
             || bugs::is_on(Bug::SingleNodeAckBeforeSync) && self.voters().len() == 1;
-        let own = if unstored {
-            self.last()
-        } else {
-            self.durable()
-        };
+        let own = if unstored { self.last() } else { self.durable() };
         let RoleState::Leader(leader) = &self.role else {
             panic!("only a leader counts acknowledgements")
         };
         let mut index = leader.reached(self.commit_membership(), own, Progress::matched);
         if bugs::is_on(Bug::NonVoterAckCounted) && !self.configuration().is_joint() {
-            let mut acks: Vec<_> = leader
-                .progresses()
-                .map(Progress::matched)
-                .chain([own])
-                .collect();
+            let mut acks: Vec<_> =
+                leader.progresses().map(Progress::matched).chain([own]).collect();
             acks.sort_unstable();
             index = acks[acks.len() - super::quorum::size(self.voters().len())];
         }

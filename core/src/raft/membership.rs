@@ -21,20 +21,12 @@ pub(crate) struct Membership<'a> {
 
 impl<'a> Membership<'a> {
     pub(crate) fn new(me: NodeId, voters: &'a [NodeId]) -> Self {
-        Self {
-            me,
-            voters,
-            outgoing: &[],
-            members: voters,
-        }
+        Self { me, voters, outgoing: &[], members: voters }
     }
 
     /// The members other than this replica, including learners.
     pub(crate) fn others(self) -> impl Iterator<Item = NodeId> + Clone + 'a {
-        self.members
-            .iter()
-            .copied()
-            .filter(move |node| *node != self.me)
+        self.members.iter().copied().filter(move |node| *node != self.me)
     }
 
     pub(crate) fn is_other(self, node: NodeId) -> bool {
@@ -97,12 +89,7 @@ fn majority_value<T: Copy + Ord>(voters: &[NodeId], value: impl Fn(NodeId) -> T)
 
 impl Configuration {
     pub(crate) fn membership(&self, me: NodeId) -> Membership<'_> {
-        Membership {
-            me,
-            voters: self.voters(),
-            outgoing: self.outgoing(),
-            members: self.members(),
-        }
+        Membership { me, voters: self.voters(), outgoing: self.outgoing(), members: self.members() }
     }
 }
 
@@ -118,11 +105,7 @@ impl Raft {
             members.outgoing = &[];
         }
         if bugs::is_on(Bug::QuorumGrowsLate) && self.configuration().is_joint() {
-            members = self
-                .history
-                .committed(self.commit)
-                .configuration
-                .membership(members.me);
+            members = self.history.committed(self.commit).configuration.membership(members.me);
         }
         members
     }

@@ -44,10 +44,7 @@ impl Config {
         assert!(self.voters.len() <= VOTER_COUNT_MAX, "too many voters");
         assert!(self.voters.contains(&self.me), "this node is a voter");
         assert!(self.voters.is_sorted(), "the voters are sorted");
-        assert!(
-            self.voters.windows(2).all(|pair| pair[0] != pair[1]),
-            "the voters are distinct"
-        );
+        assert!(self.voters.windows(2).all(|pair| pair[0] != pair[1]), "the voters are distinct");
     }
 }
 
@@ -329,22 +326,15 @@ impl Message {
 
     pub(super) fn is_plausible(&self) -> bool {
         match *self {
-            Self::VoteRequest {
-                term,
-                last_index,
-                last_term,
-                ..
-            } => is_plausible(term, last_index) && last_term <= term,
-            Self::VoteReply {
-                term, voter_term, ..
-            } => is_plausible(term.max(voter_term), Index(0)),
-            Self::AppendAck {
-                term,
-                index,
-                conflict_term,
-                prev_index,
-                ..
-            } => is_plausible(term.max(conflict_term), index.max(prev_index)),
+            Self::VoteRequest { term, last_index, last_term, .. } => {
+                is_plausible(term, last_index) && last_term <= term
+            }
+            Self::VoteReply { term, voter_term, .. } => {
+                is_plausible(term.max(voter_term), Index(0))
+            }
+            Self::AppendAck { term, index, conflict_term, prev_index, .. } => {
+                is_plausible(term.max(conflict_term), index.max(prev_index))
+            }
             Self::TimeoutNow { term } => is_plausible(term, Index(0)),
             Self::StateReport(report) => {
                 is_plausible(report.term, report.last_index.max(report.commit))

@@ -178,10 +178,7 @@ impl Raft {
         tail: Tail,
         commit: Index,
     ) -> Self {
-        assert!(
-            hard.term >= tail.last_term(),
-            "a term is journaled before its blocks"
-        );
+        assert!(hard.term >= tail.last_term(), "a term is journaled before its blocks");
         assert!(
             (tail.base().index..=tail.last_index()).contains(&commit),
             "the commit index is within the log"
@@ -218,11 +215,7 @@ impl Raft {
             faults: Faults::default(),
             recovery: None,
             role: RoleState::Follower { appending: None },
-            config: Settings {
-                group: config.group,
-                me: config.me,
-                bounds: config.bounds,
-            },
+            config: Settings { group: config.group, me: config.me, bounds: config.bounds },
             history,
             is_fixed: true,
             removed_at: None,
@@ -255,54 +248,19 @@ impl Raft {
             self.become_follower(HardState { term, vote: None }, None, out);
         }
         match message {
-            Message::VoteRequest {
-                pre: true,
-                term,
-                last_index,
-                last_term,
-                ..
-            } => {
-                let request = VoteRequest {
-                    term,
-                    last_index,
-                    last_term,
-                    transfer: false,
-                };
+            Message::VoteRequest { pre: true, term, last_index, last_term, .. } => {
+                let request = VoteRequest { term, last_index, last_term, transfer: false };
                 self.on_pre_vote_request(from, request, out);
             }
-            Message::VoteRequest {
-                pre: false,
-                transfer,
-                term,
-                last_index,
-                last_term,
-            } => {
-                let request = VoteRequest {
-                    term,
-                    last_index,
-                    last_term,
-                    transfer,
-                };
+            Message::VoteRequest { pre: false, transfer, term, last_index, last_term } => {
+                let request = VoteRequest { term, last_index, last_term, transfer };
                 self.on_vote_request(from, request, out);
             }
-            Message::VoteReply {
-                pre, granted, term, ..
-            } => {
+            Message::VoteReply { pre, granted, term, .. } => {
                 self.on_vote_reply(from, VoteReply { pre, granted, term }, out);
             }
-            Message::AppendAck {
-                term,
-                matched,
-                index,
-                conflict_term,
-                prev_index,
-            } => {
-                let reply = AppendReply {
-                    matched,
-                    index,
-                    conflict_term,
-                    prev_index,
-                };
+            Message::AppendAck { term, matched, index, conflict_term, prev_index } => {
+                let reply = AppendReply { matched, index, conflict_term, prev_index };
                 // A reply from an older term may refer to blocks that have since been truncated.
                 if term == self.hard.term || bugs::is_on(Bug::StaleReplyCounted) {
                     self.on_append_ack(from, reply, out);
@@ -391,8 +349,7 @@ impl Raft {
             self.durable_once = self.durable_once.max(self.durable());
         }
         let stored = self.hard_pending.take_if(|lsn| *lsn < self.durable);
-        self.installing
-            .take_if(|installing| installing.lsn < self.durable);
+        self.installing.take_if(|installing| installing.lsn < self.durable);
         match self.role {
             RoleState::Candidate(_) => self.maybe_count_own_vote(out),
             RoleState::Leader(_) => self.maybe_commit(out),
@@ -409,16 +366,9 @@ impl Raft {
     /// Compacts the tail, now that the blocks through `through` are durable in segments. The last
     /// [`Bounds::tail_keep_count`] headers are kept, although their journal space may be reused.
     pub fn released(&mut self, through: Index) {
-        assert!(
-            through <= self.commit,
-            "only committed blocks reach a segment"
-        );
-        let keep_from = Index(
-            self.tail
-                .last_index()
-                .0
-                .saturating_sub(self.config.bounds.tail_keep_count),
-        );
+        assert!(through <= self.commit, "only committed blocks reach a segment");
+        let keep_from =
+            Index(self.tail.last_index().0.saturating_sub(self.config.bounds.tail_keep_count));
         let through = through.min(keep_from);
         if through > self.tail.base().index {
             self.tail.release_through(through);
@@ -442,13 +392,11 @@ impl Raft {
         timeouts.assert_valid();
         self.timeouts = timeouts;
         if let Some(heard_at) = self.heard_at {
-            self.timers
-                .set(Timer::Election, heard_at.after(self.election_timeout()));
+            self.timers.set(Timer::Election, heard_at.after(self.election_timeout()));
         } else {
             self.shorten_leaderless_wait();
         }
-        self.timers
-            .expedite(Timer::Report, self.now.after(timeouts.election));
+        self.timers.expedite(Timer::Report, self.now.after(timeouts.election));
     }
 
     /// Sets the measured round-trip time to a peer. Only a leader uses it.
@@ -627,22 +575,13 @@ impl Raft {
         self.timers.stop(Timer::Transfer);
         self.wait_for_leader();
         if was_leader || raised {
-            out.list.push(Output::SteppedDown {
-                term: self.hard.term,
-                leader,
-            });
+            out.list.push(Output::SteppedDown { term: self.hard.term, leader });
         }
     }
 
     fn push(&mut self, entry: Entry) {
-        assert!(
-            entry.term >= self.tail.last_term(),
-            "terms never go down in a log"
-        );
-        assert!(
-            entry.term <= self.hard.term,
-            "no block is newer than the current term"
-        );
+        assert!(entry.term >= self.tail.last_term(), "terms never go down in a log");
+        assert!(entry.term <= self.hard.term, "no block is newer than the current term");
         // LSNs must follow log order, because a durable block implies that all earlier ones are durable.
         let last = self.tail.entry(self.tail.last_index());
         assert!(
@@ -662,19 +601,10 @@ impl Raft {
     /// Sets the term and vote, and adds them to the open write batch.
     fn persist(&mut self, hard: HardState, out: &mut Outbox) {
         let new_term = hard.term > self.hard.term;
-        assert!(
-            new_term || hard.term == self.hard.term,
-            "terms never go down"
-        );
+        assert!(new_term || hard.term == self.hard.term, "terms never go down");
         // Changing or withdrawing a vote could elect two leaders in one term (thesis 3.4).
-        assert!(
-            new_term || self.hard.vote.is_none(),
-            "a term has at most one vote"
-        );
-        assert!(
-            new_term || hard.vote.is_some(),
-            "a vote is never taken back"
-        );
+        assert!(new_term || self.hard.vote.is_none(), "a term has at most one vote");
+        assert!(new_term || hard.vote.is_some(), "a vote is never taken back");
         assert!(out.lsn >= self.durable, "the open run is not durable");
         self.hard = hard;
         self.hard_pending = Some(out.lsn);
@@ -696,10 +626,7 @@ impl Raft {
 
     fn advance_commit(&mut self, index: Index, out: &mut Outbox) {
         assert!(index > self.commit, "the commit index never goes down");
-        assert!(
-            index <= self.tail.last_index(),
-            "the commit index is within the log"
-        );
+        assert!(index <= self.tail.last_index(), "the commit index is within the log");
         self.commit = index;
         out.list.push(Output::Committed { index });
     }

@@ -229,11 +229,7 @@ impl Progress {
         self.is_held = false;
         self.progress_at = now;
         self.timeout_count = 0;
-        while self
-            .in_flight
-            .front()
-            .is_some_and(|flight| flight.last.index <= index)
-        {
+        while self.in_flight.front().is_some_and(|flight| flight.last.index <= index) {
             let flight = self.in_flight.pop_front().expect("checked above");
             self.in_flight_size -= flight.size;
         }
@@ -370,11 +366,7 @@ impl Progress {
 
     /// Records that the blocks from `next` through `last`, of `size` bytes, were sent.
     pub(super) fn sent(&mut self, now: Nanos, last: BlockId, size: u64) {
-        let flight = InFlight {
-            last,
-            size,
-            is_chunk: false,
-        };
+        let flight = InFlight { last, size, is_chunk: false };
         self.note_sent(now, flight);
     }
 
@@ -459,11 +451,7 @@ impl Progress {
     }
 
     fn rewind(&mut self, first: Index) {
-        while self
-            .in_flight
-            .back()
-            .is_some_and(|flight| flight.last.index >= first)
-        {
+        while self.in_flight.back().is_some_and(|flight| flight.last.index >= first) {
             let flight = self.in_flight.pop_back().expect("checked above");
             self.in_flight_size -= flight.size;
         }
@@ -481,16 +469,8 @@ impl Progress {
             self.state = State::Replicate;
             return;
         }
-        self.state = if probing {
-            State::Probe { sent: false }
-        } else {
-            State::Replicate
-        };
-        let flight = InFlight {
-            last,
-            size,
-            is_chunk: true,
-        };
+        self.state = if probing { State::Probe { sent: false } } else { State::Replicate };
+        let flight = InFlight { last, size, is_chunk: true };
         self.note_sent(now, flight);
     }
 
@@ -506,10 +486,7 @@ impl Progress {
 
     /// Records that the follower was told to fetch the blocks through `through` from another replica.
     pub(super) fn referred(&mut self, now: Nanos, through: Index) {
-        assert!(
-            self.may_be_referred(),
-            "a referred peer's log must be known to match"
-        );
+        assert!(self.may_be_referred(), "a referred peer's log must be known to match");
         self.progress_at = now;
         self.state = if through > self.matched {
             State::Referred { through }
@@ -554,10 +531,7 @@ impl Progress {
             State::CatchUp { .. } => false,
             State::Referred { .. } => return Some(self.progress_at.after(REFERRAL_TIMEOUT)),
         };
-        waits.then(|| {
-            self.progress_at
-                .after(Nanos(self.resend(timeouts).0 << self.timeout_count))
-        })
+        waits.then(|| self.progress_at.after(Nanos(self.resend(timeouts).0 << self.timeout_count)))
     }
 
     /// The last block in flight, if so much is in flight that an empty append should check for loss before it
@@ -575,10 +549,7 @@ impl Progress {
     /// Returns whether the retransmission deadline has passed. If so, backs off and returns to
     /// probing, unless `loss_check` calls for an empty append first.
     pub(super) fn maybe_retransmit(&mut self, now: Nanos, timeouts: &Timeouts) -> bool {
-        if self
-            .deadline(timeouts)
-            .is_none_or(|deadline| deadline > now)
-        {
+        if self.deadline(timeouts).is_none_or(|deadline| deadline > now) {
             return false;
         }
         self.timeout_count = (self.timeout_count + 1).min(TIMEOUT_COUNT_MAX);
@@ -601,23 +572,11 @@ impl Progress {
     }
 
     pub(super) fn assert_valid(&self) {
-        assert!(
-            self.matched < self.next,
-            "the next index is above the match index"
-        );
-        assert!(
-            self.in_flight.len() <= PEER_WINDOW_COUNT,
-            "the window is bounded"
-        );
+        assert!(self.matched < self.next, "the next index is above the match index");
+        assert!(self.in_flight.len() <= PEER_WINDOW_COUNT, "the window is bounded");
         if let (Some(first), Some(last)) = (self.in_flight.front(), self.in_flight.back()) {
-            assert!(
-                first.last.index > self.matched,
-                "acknowledged messages leave the window"
-            );
-            assert!(
-                last.last.index < self.next,
-                "messages in flight are below the next index"
-            );
+            assert!(first.last.index > self.matched, "acknowledged messages leave the window");
+            assert!(last.last.index < self.next, "messages in flight are below the next index");
         } else {
             assert!(self.in_flight_size == 0, "an empty window has size 0");
         }

@@ -50,11 +50,7 @@ pub fn outcome(votes: &[Option<bool>]) -> Outcome {
         return Outcome::Won;
     }
     // With an even number of voters, refusals from half of them are enough to lose.
-    if votes.len() - refused < quorum {
-        Outcome::Lost
-    } else {
-        Outcome::Open
-    }
+    if votes.len() - refused < quorum { Outcome::Lost } else { Outcome::Open }
 }
 
 #[cfg(test)]
@@ -78,12 +74,7 @@ mod tests {
     fn committed_by_brute_force(acks: &[Index]) -> Index {
         let count = acks.len();
         let majorities = (0u32..1 << count).filter(|set| 2 * set.count_ones() as usize > count);
-        let lowest = |set: u32| {
-            (0..count)
-                .filter(|i| set >> i & 1 == 1)
-                .map(|i| acks[i])
-                .min()
-        };
+        let lowest = |set: u32| (0..count).filter(|i| set >> i & 1 == 1).map(|i| acks[i]).min();
         majorities.filter_map(lowest).max().unwrap()
     }
 
@@ -93,11 +84,7 @@ mod tests {
             // Only the order of the indexes matters, so `count` distinct values cover all cases.
             each(count, count, |digits| {
                 let acks: Vec<_> = digits.iter().map(|digit| Index(*digit as u64)).collect();
-                assert_eq!(
-                    committed(&acks),
-                    committed_by_brute_force(&acks),
-                    "{acks:?}"
-                );
+                assert_eq!(committed(&acks), committed_by_brute_force(&acks), "{acks:?}");
             });
         }
     }
@@ -125,10 +112,8 @@ mod tests {
     fn the_election_outcome_matches_brute_force() {
         for count in 1..=VOTER_COUNT_MAX {
             each(count, 3, |digits| {
-                let votes: Vec<_> = digits
-                    .iter()
-                    .map(|digit| [None, Some(true), Some(false)][*digit])
-                    .collect();
+                let votes: Vec<_> =
+                    digits.iter().map(|digit| [None, Some(true), Some(false)][*digit]).collect();
                 assert_eq!(outcome(&votes), outcome_by_brute_force(&votes), "{votes:?}");
             });
         }

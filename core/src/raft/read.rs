@@ -71,21 +71,13 @@ impl Reads {
 
     /// Removes all pending reads, when the leader steps down.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = u64> + use<> {
-        let Self {
-            waiting, batches, ..
-        } = std::mem::take(self);
-        batches
-            .into_iter()
-            .flat_map(|batch| batch.ids)
-            .chain(waiting)
+        let Self { waiting, batches, .. } = std::mem::take(self);
+        batches.into_iter().flat_map(|batch| batch.ids).chain(waiting)
     }
 
     pub(super) fn assert_valid(&self) {
         let batched: usize = self.batches.iter().map(|batch| batch.ids.len()).sum();
-        assert!(
-            batched + self.waiting.len() == self.count,
-            "every pending read is counted once"
-        );
+        assert!(batched + self.waiting.len() == self.count, "every pending read is counted once");
         assert!(self.count <= READ_PENDING_MAX, "pending reads are bounded");
     }
 }
@@ -126,16 +118,11 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let members = self
-            .history
-            .latest()
-            .configuration
-            .membership(self.config.me);
+        let members = self.history.latest().configuration.membership(self.config.me);
         let round = leader.reached_round(members, self.round);
         while let Some((index, ids)) = leader.reads.take_ready(round) {
             assert!(index <= self.commit, "the commit index never goes down");
-            out.list
-                .extend(ids.into_iter().map(|id| Output::ReadReady { id, index }));
+            out.list.extend(ids.into_iter().map(|id| Output::ReadReady { id, index }));
         }
     }
 

@@ -72,9 +72,7 @@ impl Scope {
         let members = self.committed.configuration.members().iter();
         let latest = members.filter_map(|node| self.latest.get(node));
         let newer = latest.filter(|entry| entry.is_newer_than(&self.committed));
-        newer
-            .chain([&self.committed])
-            .map(|entry| &entry.configuration)
+        newer.chain([&self.committed]).map(|entry| &entry.configuration)
     }
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
@@ -94,17 +92,11 @@ impl Scope {
 
     /// Whether the node is a voter according to its own log.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.latest
-            .get(&node)
-            .unwrap_or(&self.committed)
-            .configuration
-            .is_voter(node)
+        self.latest.get(&node).unwrap_or(&self.committed).configuration.is_voter(node)
     }
 
     /// Whether the selected nodes are a majority of the voters of any configuration in scope.
     pub(super) fn has_majority(&self, selects: impl Fn(NodeId) -> bool) -> bool {
-        self.configurations()
-            .map(Configuration::voters)
-            .any(|voters| is_majority(voters, &selects))
+        self.configurations().map(Configuration::voters).any(|voters| is_majority(voters, &selects))
     }
 }

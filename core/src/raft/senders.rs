@@ -34,11 +34,11 @@ impl Raft {
         out: &mut Outbox,
     ) -> bool {
         match *message {
-            Message::VoteRequest {
-                last_term,
-                last_index,
-                ..
-            } if (last_term, last_index) > self.log_end() => self.admits_any(from, out),
+            Message::VoteRequest { last_term, last_index, .. }
+                if (last_term, last_index) > self.log_end() =>
+            {
+                self.admits_any(from, out)
+            }
             _ => self.admits_member(from),
         }
     }

@@ -37,10 +37,7 @@ impl Raft {
             return false;
         }
         if term < self.hard.term {
-            let hint = conflict::Hint {
-                index: Index(0),
-                term: Term(0),
-            };
+            let hint = conflict::Hint { index: Index(0), term: Term(0) };
             self.refuse_append(from, Index(0), hint, out);
             return false;
         }
@@ -88,18 +85,12 @@ impl Raft {
         lsn: Lsn,
         out: &mut Outbox,
     ) {
-        assert!(
-            self.leader == from,
-            "a snapshot comes from the leader, if there is one"
-        );
+        assert!(self.leader == from, "a snapshot comes from the leader, if there is one");
         assert!(
             from.is_some() || self.doubt().holes,
             "without a leader, a snapshot only fills a gap"
         );
-        assert!(
-            entry.block.index <= base.index,
-            "the snapshot covers its configuration"
-        );
+        assert!(entry.block.index <= base.index, "the snapshot covers its configuration");
         if bugs::is_on(Bug::SnapshotDropsJoint) {
             entry.configuration = entry.configuration.without_outgoing();
         }
@@ -115,15 +106,9 @@ impl Raft {
         let is_follower = matches!(self.role, RoleState::Follower { .. });
         assert!(is_follower, "only a follower installs a snapshot");
         self.role = RoleState::Follower { appending: None };
-        assert!(
-            base.index > self.commit,
-            "a snapshot is not below the commit index"
-        );
+        assert!(base.index > self.commit, "a snapshot is not below the commit index");
         assert!(lsn >= self.durable, "the checkpoint is not durable yet");
-        self.installing = Some(Installing {
-            lsn,
-            durable: self.durable().min(self.commit),
-        });
+        self.installing = Some(Installing { lsn, durable: self.durable().min(self.commit) });
         self.tail = Tail::new(base);
         self.verified = base.index;
         self.advance_commit(base.index, out);
@@ -173,20 +158,12 @@ mod tests {
                 record_count: 0,
             });
         }
-        let hard = HardState {
-            term: Term(5),
-            vote: None,
-        };
+        let hard = HardState { term: Term(5), vote: None };
         Raft::new(NOW, config, hard, tail, Index(0))
     }
 
     fn base(index: u64, term: u64) -> Base {
-        Base {
-            index: Index(index),
-            term: Term(term),
-            sum: 9,
-            next_offset: Offset(70),
-        }
+        Base { index: Index(index), term: Term(term), sum: 9, next_offset: Offset(70) }
     }
 
     fn matches(message: &Message, wanted: Index) -> bool {
@@ -194,10 +171,7 @@ mod tests {
     }
 
     fn outbox() -> Outbox {
-        Outbox {
-            lsn: Lsn(8192),
-            list: Vec::new(),
-        }
+        Outbox { lsn: Lsn(8192), list: Vec::new() }
     }
 
     #[test]
@@ -222,10 +196,7 @@ mod tests {
     fn a_snapshot_discards_accepted_blocks_that_were_not_copied() {
         let mut raft = follower(&[1, 1]);
         let mut out = outbox();
-        let block = BlockId {
-            index: Index(3),
-            term: Term(5),
-        };
+        let block = BlockId { index: Index(3), term: Term(5) };
         let request = AppendRequest {
             term: Term(5),
             prev_index: Index(2),
@@ -260,12 +231,7 @@ mod tests {
             _ => false,
         };
         assert!(out.list.iter().any(waits), "{:?}", out.list);
-        let beat = Beat {
-            term: Term(5),
-            commit: Index(3),
-            durable: Index(3),
-            round: 0,
-        };
+        let beat = Beat { term: Term(5), commit: Index(3), durable: Index(3), round: 0 };
         let ack = raft.on_beat(NOW, LEADER, &beat, &mut out);
         assert_eq!(ack.durable, Index(0));
         raft.stored(NOW, Lsn(12_288), &mut out);

@@ -54,10 +54,7 @@ impl Timeouts {
     }
 
     pub(super) fn assert_valid(&self) {
-        assert!(
-            self.election.0 > 0,
-            "an election timeout of zero would depose every leader"
-        );
+        assert!(self.election.0 > 0, "an election timeout of zero would depose every leader");
         assert!(self.heartbeat.0 > 0, "the heartbeat interval is positive");
         assert!(
             self.heartbeat < self.patience && self.patience <= self.election,

@@ -26,9 +26,7 @@ impl Raft {
         let election = self.timeouts.election;
         let is_voter = self.voters().contains(&to);
         let RoleState::Leader(leader) = &mut self.role else {
-            return Err(TransferRefusal::NotLeader {
-                leader: self.leader,
-            });
+            return Err(TransferRefusal::NotLeader { leader: self.leader });
         };
         if to == self.config.me {
             return Err(TransferRefusal::AlreadyLeader);
@@ -36,18 +34,13 @@ impl Raft {
         if let Some(handover) = leader.handover {
             return Err(TransferRefusal::InProgress { to: handover.to });
         }
-        let progress = leader
-            .progress(to)
-            .filter(|_| is_voter)
-            .ok_or(TransferRefusal::UnknownVoter)?;
+        let progress =
+            leader.progress(to).filter(|_| is_voter).ok_or(TransferRefusal::UnknownVoter)?;
         let (heard_at, wait) = (progress.heard_at(), progress.wait(election));
         if heard_at.after(wait) <= self.now {
             return Err(TransferRefusal::Silent { heard_at });
         }
-        leader.handover = Some(Handover {
-            to,
-            is_timeout_now_sent: false,
-        });
+        leader.handover = Some(Handover { to, is_timeout_now_sent: false });
         self.timers.set(Timer::Transfer, self.now.after(wait));
         self.maybe_hand_over(out);
         Ok(())
@@ -61,10 +54,8 @@ impl Raft {
             return;
         };
         assert!(leader.progress(to).is_some(), "only a peer can take over");
-        if let Some(handover) = leader
-            .handover
-            .as_mut()
-            .filter(|handover| is_voter && !handover.is_timeout_now_sent)
+        if let Some(handover) =
+            leader.handover.as_mut().filter(|handover| is_voter && !handover.is_timeout_now_sent)
         {
             handover.to = to;
             self.maybe_hand_over(out);
@@ -77,29 +68,13 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let Some(Handover {
-            to,
-            is_timeout_now_sent: false,
-        }) = leader.handover
-        else {
+        let Some(Handover { to, is_timeout_now_sent: false }) = leader.handover else {
             return;
         };
-        if leader
-            .progress(to)
-            .is_some_and(|progress| progress.matched() == last)
-        {
-            leader.handover = Some(Handover {
-                to,
-                is_timeout_now_sent: true,
-            });
-            let message = Message::TimeoutNow {
-                term: self.hard.term,
-            };
-            out.list.push(Output::Send {
-                to,
-                message,
-                after: After::Now,
-            });
+        if leader.progress(to).is_some_and(|progress| progress.matched() == last) {
+            leader.handover = Some(Handover { to, is_timeout_now_sent: true });
+            let message = Message::TimeoutNow { term: self.hard.term };
+            out.list.push(Output::Send { to, message, after: After::Now });
         }
     }
 

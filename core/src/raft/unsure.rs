@@ -84,10 +84,7 @@ pub(super) struct Recovery {
 impl Recovery {
     /// The number of the current round. The second starts once all have answered the first.
     fn round(&self, me: NodeId) -> u64 {
-        let is_over = self
-            .scope
-            .others(me)
-            .all(|node| self.answered.contains_key(&node));
+        let is_over = self.scope.others(me).all(|node| self.answered.contains_key(&node));
         self.number + u64::from(is_over)
     }
 
@@ -121,10 +118,7 @@ impl Raft {
         doubt: Doubt,
         number: u64,
     ) -> Self {
-        assert!(
-            doubt.is_any(),
-            "a replica without a loss starts with Raft::new"
-        );
+        assert!(doubt.is_any(), "a replica without a loss starts with Raft::new");
         assert!(config.voters.len() > 1, "recovery needs another voter");
         let mut raft = Self::new(now, config, hard, tail, commit);
         raft.become_unsure(doubt, number);
@@ -149,17 +143,11 @@ impl Raft {
     /// every start and every loss.
     pub fn fall_into_doubt(&mut self, now: Nanos, number: u64, out: &mut Outbox) {
         self.pass(now);
-        assert!(
-            !self.is_fixed || self.voters().len() > 1,
-            "recovery needs another voter"
-        );
+        assert!(!self.is_fixed || self.voters().len() > 1, "recovery needs another voter");
         if !matches!(self.role, RoleState::Follower { .. }) {
             self.become_follower(self.hard, None, out);
         }
-        let doubt = Doubt {
-            holes: self.doubt().holes,
-            ..Doubt::ALL
-        };
+        let doubt = Doubt { holes: self.doubt().holes, ..Doubt::ALL };
         self.become_unsure(doubt, number);
         out.list.push(Output::Doubts(doubt));
     }
@@ -167,9 +155,7 @@ impl Raft {
     /// The acknowledged state that this replica may have lost.
     #[must_use]
     pub fn doubt(&self) -> Doubt {
-        self.recovery
-            .as_ref()
-            .map_or_else(Doubt::default, |recovery| recovery.doubt)
+        self.recovery.as_ref().map_or_else(Doubt::default, |recovery| recovery.doubt)
     }
 
     /// Accepts losing what only unsure replicas stored. Has no effect if they are a minority.
@@ -195,13 +181,10 @@ impl Raft {
     pub fn doubters(&self) -> impl Iterator<Item = NodeId> + '_ {
         let me = self.recovery.as_ref().map(|_| self.config.me);
         let others = self.recovery.iter().flat_map(|recovery| {
-            recovery
-                .scope
-                .others(self.config.me)
-                .filter(|node| match recovery.reports.get(node) {
-                    Some(report) => report.doubt.is_any(),
-                    None => recovery.answered.get(node) == Some(&true),
-                })
+            recovery.scope.others(self.config.me).filter(|node| match recovery.reports.get(node) {
+                Some(report) => report.doubt.is_any(),
+                None => recovery.answered.get(node) == Some(&true),
+            })
         });
         others.chain(me)
     }
@@ -238,8 +221,7 @@ impl Raft {
         let is_shorter = tail.last_index() < self.tail.last_index();
         let continues = tail.base() == self.tail.base()
             && self.tail.entries().all(|(index, entry)| {
-                tail.entry(index)
-                    .is_some_and(|other| other.sum == entry.sum)
+                tail.entry(index).is_some_and(|other| other.sum == entry.sum)
             });
         let is_old = tail.last_term() <= self.hard.term;
         if !matches!(self.role, RoleState::Follower { .. }) || is_shorter || !continues || !is_old {
@@ -251,10 +233,7 @@ impl Raft {
             }
         }
         self.tail = tail;
-        assert!(
-            self.durable() == self.tail.last_index(),
-            "the fetched blocks are durable"
-        );
+        assert!(self.durable() == self.tail.last_index(), "the fetched blocks are durable");
         if commit > self.commit {
             self.advance_commit(commit, out);
         }
@@ -426,10 +405,7 @@ impl Raft {
         if bugs::is_on(Bug::UnsureReplicaVotes) {
             return true;
         }
-        recovery
-            .reports
-            .values()
-            .all(|report| request.term > report.term)
+        recovery.reports.values().all(|report| request.term > report.term)
             && self.is_complete(recovery, (request.last_term, request.last_index))
     }
 
@@ -460,9 +436,6 @@ impl Raft {
     }
 
     fn has_all_reports(&self, recovery: &Recovery) -> bool {
-        recovery
-            .scope
-            .others(self.config.me)
-            .all(|node| recovery.reports.contains_key(&node))
+        recovery.scope.others(self.config.me).all(|node| recovery.reports.contains_key(&node))
     }
 }

@@ -171,10 +171,7 @@ impl Guard {
                 self.check_handshake(remote, received)
             }
         };
-        checked.map_or_else(
-            |it| self.close(remote.denial.insert(it)),
-            |()| Verdict::Allow,
-        )
+        checked.map_or_else(|it| self.close(remote.denial.insert(it)), |()| Verdict::Allow)
     }
 
     /// Checks a reply with records. If a right has been revoked since the request, this returns the frame
@@ -188,24 +185,13 @@ impl Guard {
             return Ok(());
         }
         (remote.reads).retain(|(_, group)| !self.topology.is_deleted(*group));
-        let needs = remote
-            .reads
-            .iter()
-            .map(|(right, group)| match self.topology.logs.get(group) {
-                Some(log) => Need::On(
-                    *right,
-                    Resource::Log,
-                    main_name(&log.name).unwrap_or(&log.name),
-                ),
-                None => Need::Admin,
-            });
+        let needs = remote.reads.iter().map(|(right, group)| match self.topology.logs.get(group) {
+            Some(log) => Need::On(*right, Resource::Log, main_name(&log.name).unwrap_or(&log.name)),
+            None => Need::Admin,
+        });
         let is_replaced =
             matches!(principal, Principal::User(it) if self.policy.serial(it) != remote.serial);
-        if is_replaced
-            || !needs
-                .chain([Need::Status])
-                .all(|it| self.policy.allows(principal, it))
-        {
+        if is_replaced || !needs.chain([Need::Status]).all(|it| self.policy.allows(principal, it)) {
             let (reason, detail) = (RefusedReason::Stopping.code(), "a right was revoked".into());
             return Err(self.frame(&Refused { detail, reason }));
         }
@@ -288,11 +274,7 @@ impl Guard {
                 None => {
                     let may_exist = group >= self.topology.next_group
                         && self.topology.logs.contains_key(&CATALOG);
-                    failure = if may_exist {
-                        Failure::NotKnownYet
-                    } else {
-                        Failure::UnknownLog
-                    };
+                    failure = if may_exist { Failure::NotKnownYet } else { Failure::UnknownLog };
                     Need::Admin
                 }
             },
@@ -307,9 +289,7 @@ impl Guard {
         };
         *denial = matches!(failure, Failure::Denied).then(|| refusal.reason.clone());
         let is_readable = reads_v2 || !matches!(failure, Failure::Denied);
-        let reply = message
-            .filter(|_| is_readable)
-            .and_then(|it| self.reply(&it, failure));
+        let reply = message.filter(|_| is_readable).and_then(|it| self.reply(&it, failure));
         reply.map_or_else(|| self.close(&refusal.to_string()), Verdict::Reply)
     }
 

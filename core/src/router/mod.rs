@@ -133,11 +133,7 @@ impl Router {
             }
             Input::ConnectionClosed(connection) => {
                 let proxies = self.proxied.remove(&connection).unwrap_or(0);
-                for to in self
-                    .placement
-                    .shards()
-                    .filter(|to| proxies >> to.0 & 1 == 1)
-                {
+                for to in self.placement.shards().filter(|to| proxies >> to.0 & 1 == 1) {
                     self.send(to, Content::Closed(connection));
                 }
             }
@@ -163,19 +159,9 @@ impl Router {
         };
         if let Some((request, wish)) = Wish::of(&message) {
             let Some(survey) = self.surveys.begin(connection, request, wish) else {
-                let (reason, detail) = (
-                    RefusedReason::Overloaded,
-                    "too many status requests at once",
-                );
-                shard.step(
-                    now,
-                    Input::ConnectionRefused {
-                        connection,
-                        reason,
-                        detail,
-                    },
-                    effects,
-                );
+                let (reason, detail) =
+                    (RefusedReason::Overloaded, "too many status requests at once");
+                shard.step(now, Input::ConnectionRefused { connection, reason, detail }, effects);
                 return true;
             };
             for to in self.placement.shards() {
@@ -195,10 +181,7 @@ impl Router {
         if owner != self.me {
             *self.proxied.entry(connection).or_default() |= 1 << owner.0;
             let version = shard.client_version(connection);
-            self.send(
-                owner,
-                Content::Request(connection, OwnedFrame::copy(frame), version),
-            );
+            self.send(owner, Content::Request(connection, OwnedFrame::copy(frame), version));
         }
         owner != self.me
     }
@@ -211,10 +194,7 @@ impl Router {
         shard: &mut Shard,
         effects: &mut Effects,
     ) {
-        assert!(
-            shard.is_open(),
-            "a shard that is still opening would drop requests"
-        );
+        assert!(shard.is_open(), "a shard that is still opening would drop requests");
         let Envelope { from, content } = envelope;
         // The sender may have a newer topology.
         self.grow(from.0 + 1);
@@ -229,11 +209,9 @@ impl Router {
             Content::Closed(connection) => {
                 shard.step(now, Input::ConnectionClosed(proxy(connection)), effects)
             }
-            Content::Reply(connection, frame, or_busy) => effects.list.push(Effect::Reply {
-                connection,
-                frame,
-                or_busy,
-            }),
+            Content::Reply(connection, frame, or_busy) => {
+                effects.list.push(Effect::Reply { connection, frame, or_busy })
+            }
             Content::Close(connection) => effects.list.push(Effect::Close(connection)),
             Content::Survey(survey, wish) => {
                 let status = shard.survey(now, survey, wish, effects);
@@ -259,16 +237,11 @@ impl Router {
         };
         for effect in effects.list.extract_if(.., is_for_proxy) {
             match effect {
-                Effect::Reply {
-                    connection,
-                    frame,
-                    or_busy,
-                } => {
+                Effect::Reply { connection, frame, or_busy } => {
                     let (to, connection) = split(connection);
                     let is_full = self.backlogs[usize::from(to.0)].size > SHARD_QUEUE_SIZE_MAX;
-                    let frame = or_busy
-                        .filter(|_| is_full)
-                        .map_or(frame, |busy| shard.frame_of(&busy));
+                    let frame =
+                        or_busy.filter(|_| is_full).map_or(frame, |busy| shard.frame_of(&busy));
                     self.send(to, Content::Reply(connection, frame, or_busy));
                 }
                 Effect::Close(connection) => {
@@ -312,10 +285,7 @@ impl Router {
     }
 
     fn send(&mut self, to: ShardId, content: Content) {
-        let envelope = Envelope {
-            from: self.me,
-            content,
-        };
+        let envelope = Envelope { from: self.me, content };
         let backlog = &mut self.backlogs[usize::from(to.0)];
         backlog.size += envelope.size();
         backlog.envelopes.push_back(envelope);

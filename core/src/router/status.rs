@@ -68,11 +68,7 @@ impl Surveys {
     /// Adds a shard's answer. Returns the reply once all shards have answered.
     pub(super) fn add(&mut self, from: ShardId, status: Status) -> Option<(ConnectionId, Status)> {
         let id = status.request;
-        let Survey {
-            answers,
-            shard_count,
-            ..
-        } = self.pending.get_mut(&id)?;
+        let Survey { answers, shard_count, .. } = self.pending.get_mut(&id)?;
         answers.insert(from, status);
         if answers.len() < *shard_count {
             return None;
@@ -93,10 +89,8 @@ impl Surveys {
 
     fn count_scrub_passes(&mut self, answers: &[Status], wish: Wish) {
         let shards = answers.iter().zip(&self.scrub_baselines);
-        let completed = shards
-            .map(|(status, baseline)| status.scrub_passes - baseline)
-            .min()
-            .unwrap_or(0);
+        let completed =
+            shards.map(|(status, baseline)| status.scrub_passes - baseline).min().unwrap_or(0);
         self.scrub_passes += completed;
         for (status, baseline) in answers.iter().zip(&mut self.scrub_baselines) {
             *baseline = match wish {
@@ -126,11 +120,7 @@ fn merge(mut node: Status, shard: Status) -> Status {
         }
     }
     for other in shard.stages {
-        match node
-            .stages
-            .iter_mut()
-            .find(|stage| stage.stage == other.stage)
-        {
+        match node.stages.iter_mut().find(|stage| stage.stage == other.stage) {
             Some(stage) => {
                 stage.count += other.count;
                 stage.sum_ns = stage.sum_ns.wrapping_add(other.sum_ns);
@@ -167,14 +157,8 @@ mod tests {
 
     fn ask(surveys: &mut Surveys, wish: Wish, [first, second]: [Status; 2]) -> Status {
         let request = surveys.begin(ConnectionId(1), 77, wish).unwrap();
-        assert!(
-            surveys
-                .add(ShardId(1), Status { request, ..second })
-                .is_none()
-        );
-        let (_, merged) = surveys
-            .add(ShardId(0), Status { request, ..first })
-            .unwrap();
+        assert!(surveys.add(ShardId(1), Status { request, ..second }).is_none());
+        let (_, merged) = surveys.add(ShardId(0), Status { request, ..first }).unwrap();
         assert_eq!(merged.request, 77);
         merged
     }
@@ -183,10 +167,7 @@ mod tests {
     fn a_requested_scrub_is_complete_when_the_last_shard_is() {
         let mut surveys = Surveys::new(2);
         let mut passes = |wish, passes: [u64; 2]| {
-            let answers = passes.map(|scrub_passes| Status {
-                scrub_passes,
-                ..Status::default()
-            });
+            let answers = passes.map(|scrub_passes| Status { scrub_passes, ..Status::default() });
             ask(&mut surveys, wish, answers).scrub_passes
         };
         assert_eq!(passes(Wish::Scrub, [0, 1]), 0);
@@ -200,14 +181,8 @@ mod tests {
             alarms: alarms.iter().map(|text| text.as_bytes().to_vec()).collect(),
             ..Status::default()
         };
-        let answers = [
-            status(&["disk full"]),
-            status(&["disk full", "journal full"]),
-        ];
+        let answers = [status(&["disk full"]), status(&["disk full", "journal full"])];
         let merged = ask(&mut Surveys::new(2), Wish::Status, answers);
-        assert_eq!(
-            merged.alarms,
-            status(&["disk full", "shard 1: journal full"]).alarms
-        );
+        assert_eq!(merged.alarms, status(&["disk full", "shard 1: journal full"]).alarms);
     }
 }

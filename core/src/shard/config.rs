@@ -93,10 +93,7 @@ pub fn shard_tag(directory_tag: u32, shard: ShardId) -> u32 {
 }
 
 pub(super) fn node_tag(config: &Config) -> u32 {
-    shard_tag(
-        directory_tag(config.cluster, config.me, config.incarnation),
-        config.shard,
-    )
+    shard_tag(directory_tag(config.cluster, config.me, config.incarnation), config.shard)
 }
 
 /// The wire version that every node and client speaks.

@@ -71,15 +71,12 @@ impl Shard {
             Input::Frame { connection, frame } => self.on_frame(connection, frame),
             Input::FrameCut { connection, frame } => self.on_frame_cut(connection, frame),
             Input::ConnectionClosed(connection) => self.peers().on_connection_closed(connection),
-            Input::StreamRefused {
-                connection,
-                refusal,
-            } => self.peers().on_stream_refused(connection, &refusal),
-            Input::ConnectionRefused {
-                connection,
-                reason,
-                detail,
-            } => self.peers().refuse(connection, reason, detail),
+            Input::StreamRefused { connection, refusal } => {
+                self.peers().on_stream_refused(connection, &refusal)
+            }
+            Input::ConnectionRefused { connection, reason, detail } => {
+                self.peers().refuse(connection, reason, detail)
+            }
             Input::LinkRefused { peer, why } => {
                 self.peers.liveness.on_refusal(self.cx.now, peer, why)
             }
@@ -135,9 +132,7 @@ impl Shard {
                 if let Some(from) = self.peer(connection) {
                     self.peers().on_clock_report(from, report);
                     if self.peers.is_pinned(from) {
-                        self.requests
-                            .votes
-                            .on_report(self.cx.now, from, &report.aged);
+                        self.requests.votes.on_report(self.cx.now, from, &report.aged);
                     }
                 }
             }
@@ -170,9 +165,7 @@ impl Shard {
             }
             v2::Message::ClusterState(state) => self.peers().on_cluster_state(connection, *state),
             v2::Message::MemberReport(report) => {
-                if let Some(from) = self
-                    .peer(connection)
-                    .filter(|from| self.peers.is_pinned(*from))
+                if let Some(from) = self.peer(connection).filter(|from| self.peers.is_pinned(*from))
                 {
                     self.replicas().on_member_report(from, report);
                 }
@@ -294,8 +287,7 @@ impl Shard {
                 }
                 Message::Fetch(body) => {
                     let version = self.peers.client_version(connection);
-                    self.requests()
-                        .on_fetch(slot, connection, version, body, frame)
+                    self.requests().on_fetch(slot, connection, version, body, frame)
                 }
                 Message::TrimRequest(body) => {
                     self.requests().on_trim(slot, connection, body, frame)
@@ -306,8 +298,7 @@ impl Shard {
         }
         match message {
             Message::BlockRequest(body) => {
-                self.transfer()
-                    .on_block_request(Origin::Client(connection), body);
+                self.transfer().on_block_request(Origin::Client(connection), body);
             }
 
             _ => {
@@ -327,8 +318,7 @@ impl Shard {
         request: u64,
     ) -> Option<Slot> {
         if group == CATALOG && !self.peers.is_v2_client(connection) {
-            self.requests()
-                .reply_absent(connection, kind, request, None);
+            self.requests().reply_absent(connection, kind, request, None);
             return None;
         }
         let slot = self.replicas.groups.find(group);
@@ -336,8 +326,7 @@ impl Shard {
             // Shard 0 forwards a request only for a log that it knows.
             let follows_catalog = self.peers.is_v2_client(connection) || self.cx.config.shard.0 > 0;
             let redirect = self.requests().redirect(group, request, follows_catalog);
-            self.requests()
-                .reply_absent(connection, kind, request, redirect);
+            self.requests().reply_absent(connection, kind, request, redirect);
         }
         slot
     }

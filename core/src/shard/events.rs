@@ -49,9 +49,9 @@ impl Shard {
             RaftEvent::CatchUp { to, next } => self.replication().on_catch_up(slot, to, next),
             RaftEvent::TookOver(loss) => self.replication.on_took_over(now, slot, loss),
             RaftEvent::SteppedDown { leader } => self.requests().on_stepped_down(slot, leader),
-            RaftEvent::MembersChanged => self
-                .repair
-                .on_members_changed(slot, &self.replicas.groups[slot]),
+            RaftEvent::MembersChanged => {
+                self.repair.on_members_changed(slot, &self.replicas.groups[slot])
+            }
             RaftEvent::Settled(settled) => {
                 let report = Report::Settled(self.replicas.groups[slot].id(), settled);
                 self.cx.ask(Request::Report(report));

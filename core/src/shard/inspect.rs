@@ -39,17 +39,12 @@ impl Shard {
     /// The replicas that would serve a read by their lease.
     pub(crate) fn lease_holders(&self, now: Nanos) -> impl Iterator<Item = &Raft> {
         let groups = self.replicas.groups.iter();
-        groups
-            .filter(move |group| group.holds_lease(now))
-            .map(|group| group.raft())
+        groups.filter(move |group| group.holds_lease(now)).map(|group| group.raft())
     }
 
     /// Includes the replicas that are being deleted.
     pub(crate) fn stored_rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
-        self.replicas
-            .groups
-            .iter_with_retired()
-            .map(|group| group.raft())
+        self.replicas.groups.iter_with_retired().map(|group| group.raft())
     }
 
     /// The term and vote that a new replica of this group would start with.

@@ -86,10 +86,7 @@ impl Shard {
             self.replicas().nominate(slot);
         }
         self.cx.shape = self.cx.shape.for_logs(self.replicas.groups.len());
-        self.replicas
-            .journal
-            .cache
-            .raise_window(self.cx.shape.arena_count);
+        self.replicas.journal.cache.raise_window(self.cx.shape.arena_count);
         self.storage.resize(&self.cx.shape);
     }
 
@@ -110,15 +107,9 @@ impl Shard {
         if !std::mem::replace(&mut self.lifecycle.is_swept, true) {
             let journal = &self.replicas.journal;
             let removal = |group| {
-                Some(Effect::SegmentRemove {
-                    group,
-                    below: journal.tombstone(group)?.next_segment,
-                })
+                Some(Effect::SegmentRemove { group, below: journal.tombstone(group)?.next_segment })
             };
-            self.cx
-                .effects
-                .list
-                .extend(journal.groups().filter_map(removal));
+            self.cx.effects.list.extend(journal.groups().filter_map(removal));
         }
         while let Some(group) = self.replicas().finish_deletion() {
             self.peers().clear_diverged(group);
@@ -165,10 +156,7 @@ impl Shard {
 
     /// The number of the first segment that a group's replica writes.
     pub(super) fn first_segment(&self, group: GroupId) -> u32 {
-        self.replicas
-            .journal
-            .tombstone(group)
-            .map_or(0, |it| it.next_segment)
+        self.replicas.journal.tombstone(group).map_or(0, |it| it.next_segment)
     }
 
     /// It inherits the vote of an earlier replica on this node.
@@ -187,12 +175,7 @@ impl Shard {
             // A crash may have left the earlier replica's mark.
             self.peers().clear_diverged(id);
         }
-        self.add_replica(
-            id,
-            log,
-            empty,
-            SegmentMap::recovered(&[], 0, 0, self.first_segment(id)),
-        )
+        self.add_replica(id, log, empty, SegmentMap::recovered(&[], 0, 0, self.first_segment(id)))
     }
 
     /// Starts a follower.
@@ -204,16 +187,7 @@ impl Shard {
         segments: SegmentMap,
     ) -> Slot {
         let now = self.cx.now;
-        let GroupRecovered {
-            tail,
-            commit,
-            mut producers,
-            trims,
-            pieces,
-            hard,
-            doubt,
-            ..
-        } = found;
+        let GroupRecovered { tail, commit, mut producers, trims, pieces, hard, doubt, .. } = found;
         let config = raft::Config {
             group: id,
             me: self.cx.config.me,
@@ -233,10 +207,7 @@ impl Shard {
             let base = tail.base().index;
             let mut configurations = vec![configuration_of(log, &producers, base)];
             configurations.extend(producers.configurations_after(base));
-            let removed_at = tombstone.map(|it| BlockId {
-                index: it.index,
-                term: it.term,
-            });
+            let removed_at = tombstone.map(|it| BlockId { index: it.index, term: it.term });
             let stored = StoredReplica {
                 hard,
                 tail,

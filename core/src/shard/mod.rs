@@ -184,9 +184,7 @@ impl Shard {
             false => pace.limit().map_or(u64::MAX, |(rate, _)| rate),
         };
         let size = common::Pace::write_size(rate).min(shape.segment_write_size as u64 / 2);
-        let size = size
-            .next_multiple_of(crate::limits::SECTOR_SIZE as u64)
-            .min(left);
+        let size = size.next_multiple_of(crate::limits::SECTOR_SIZE as u64).min(left);
         (pace.write_due() <= self.cx.now).then(|| {
             pace.on_write(size, rate.saturating_mul(1 + u64::from(keeps_up)));
             size
@@ -234,8 +232,6 @@ impl Shard {
         body: &B,
         effects: &mut Effects,
     ) {
-        self.enter(self.cx.now, effects, |shard| {
-            shard.cx.reply(connection, body)
-        });
+        self.enter(self.cx.now, effects, |shard| shard.cx.reply(connection, body));
     }
 }

@@ -173,11 +173,7 @@ impl Shard {
                 bytes: group.untrimmed_size() + kept.map_or(0, |it| groups[it].untrimmed_size()),
                 is_leader: group.raft().is_leader(),
                 archived: group.archived().map(|it| ArchivedPart {
-                    bytes: if it.start < it.head.last.end {
-                        it.size()
-                    } else {
-                        0
-                    },
+                    bytes: if it.start < it.head.last.end { it.size() } else { 0 },
                     end: it.end(),
                     local_start: it.start.max(group.trims().start().0),
                 }),
@@ -218,10 +214,7 @@ impl Shard {
                 // A learner counts toward no quorum, so its state does not affect availability.
             } else if raft.leader().is_none() {
                 counts.leaderless += 1;
-            } else if group
-                .first_commit_heard()
-                .is_none_or(|it| raft.commit() < it)
-            {
+            } else if group.first_commit_heard().is_none_or(|it| raft.commit() < it) {
                 counts.catching_up += 1;
             }
         }

@@ -62,10 +62,9 @@ impl fmt::Display for OpenError {
                 "the pins file is damaged or belongs to another node; restore it, or replace \
                  the node with `ringwood member replace`",
             ),
-            Self::Segment { group, number } => write!(
-                f,
-                "segment {number} of group {group} belongs to another node or log"
-            ),
+            Self::Segment { group, number } => {
+                write!(f, "segment {number} of group {group} belongs to another node or log")
+            }
         }
     }
 }
@@ -84,10 +83,7 @@ impl Shard {
         shape: Shape,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        let config = Config {
-            shard: ShardId(0),
-            ..config
-        };
+        let config = Config { shard: ShardId(0), ..config };
         let placement = &Placement::SINGLE;
         let topology = Arc::new(Topology::fixed(&config.voters, &config.logs, placement));
         let setup = Setup {
@@ -121,10 +117,7 @@ impl Shard {
         shape.assert_valid();
         let shape = shape.for_logs(held.len());
 
-        let identity = Identity {
-            ring: shape.ring,
-            node_tag: node_tag(&config),
-        };
+        let identity = Identity { ring: shape.ring, node_tag: node_tag(&config) };
         // A missing or corrupt marker only weakens the detection of loss.
         let record = read(Source::Persist, 0, PERSIST_FILE_SIZE).unwrap_or_default();
         let record = PersistRecord::newest(&record, identity.node_tag);
@@ -136,13 +129,7 @@ impl Shard {
         if let Some(lost) = lost(&topology, &shape, &recovered) {
             return Err(OpenError::Journal(lost));
         }
-        let Recovered {
-            mut journal,
-            mut groups,
-            doubt,
-            findings,
-            ..
-        } = recovered;
+        let Recovered { mut journal, mut groups, doubt, findings, .. } = recovered;
         if let Some((&group, _)) = groups.range(topology.next_group..).next()
             && topology.logs.contains_key(&CATALOG)
         {
@@ -152,11 +139,7 @@ impl Shard {
                 index: Index(0),
             }));
         }
-        for (group, log) in topology
-            .logs
-            .iter()
-            .filter(|(_, log)| log.shard == config.shard)
-        {
+        for (group, log) in topology.logs.iter().filter(|(_, log)| log.shard == config.shard) {
             // A log that has moved may have left a tombstone here.
             let may_be_lost = log.holders.contains(&config.me) || log.epoch > 0;
             if doubt.is_any() && may_be_lost && !journal.has_group(*group) {
@@ -166,10 +149,7 @@ impl Shard {
         let pins = read_pins(identity.node_tag, &config, read)?;
         // A generation is never reused, even if the journal has lost its last one.
         journal.raise_life(pins.first().life());
-        let start = Start {
-            life: journal.life() + 1,
-            number: config.start,
-        };
+        let start = Start { life: journal.life() + 1, number: config.start };
 
         let cluster_identity = topology.identity;
         let identities = Identities::open(pins, start, journal.head());
@@ -234,8 +214,7 @@ impl Shard {
         }
         // An earlier process may have shared the files before the open one.
         let open_file = (self.cx.shape.ring).file_of(self.replicas.journal.last_lsn());
-        self.storage
-            .set_sharing(setup.shared_percent_min, open_file);
+        self.storage.set_sharing(setup.shared_percent_min, open_file);
     }
 
     fn open_group(
@@ -277,17 +256,8 @@ impl Shard {
     /// Loads a replica that the topology has dropped. It keeps its blocks until its tombstone is durable.
     fn open_for_deletion(&mut self, group: GroupId, found: GroupRecovered) {
         let deleted = || Arc::new(Log::new("", self.cx.config.shard, vec![self.cx.config.me]));
-        let log = self
-            .cx
-            .topology
-            .logs
-            .get(&group)
-            .cloned()
-            .unwrap_or_else(deleted);
-        let next = found
-            .checkpoint
-            .as_ref()
-            .map_or(self.first_segment(group), |it| it.segment + 1);
+        let log = self.cx.topology.logs.get(&group).cloned().unwrap_or_else(deleted);
+        let next = found.checkpoint.as_ref().map_or(self.first_segment(group), |it| it.segment + 1);
         let slot = self.add_replica(group, &log, found, SegmentMap::recovered(&[], 0, 0, next));
         self.replicas.groups[slot].cancel_removal();
         self.retire(slot);

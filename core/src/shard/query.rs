@@ -29,13 +29,7 @@ impl<'a> Query<'a> {
     pub fn cache_usage(self) -> ReadCacheUsage {
         let [bytes, free_bytes, held_bytes, limit_bytes, evicted_bytes] =
             self.0.replicas.journal.cache.usage();
-        ReadCacheUsage {
-            bytes,
-            free_bytes,
-            held_bytes,
-            limit_bytes,
-            evicted_bytes,
-        }
+        ReadCacheUsage { bytes, free_bytes, held_bytes, limit_bytes, evicted_bytes }
     }
 
     /// If a read is for a fetch, and so belongs in the cache: the cache's room for such reads.
@@ -125,9 +119,7 @@ impl<'a> Query<'a> {
             .map(|(slot, group)| ReplicaSummary {
                 group: group.id(),
                 size: group.segments().size()
-                    + group
-                        .tail()
-                        .size_between(group.segmented(), group.raft().last()),
+                    + group.tail().size_between(group.segmented(), group.raft().last()),
                 commit: group.raft().commit(),
                 is_leader: group.raft().is_leader(),
                 is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),

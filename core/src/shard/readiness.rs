@@ -30,7 +30,5 @@ pub fn obstacles<'a>(
         ("diverged", in_state(ReplicaState::Diverged)),
     ];
     let found = counts.into_iter().filter(|(_, count)| *count > 0);
-    found
-        .map(|(what, count)| format!("replicas {what}: {count}"))
-        .collect()
+    found.map(|(what, count)| format!("replicas {what}: {count}")).collect()
 }

@@ -69,10 +69,7 @@ impl Shape {
     /// More logs need more cache: their blocks are scattered in the journal, so segment writes take
     /// them from memory.
     pub(super) fn for_logs(self, log_count: usize) -> Self {
-        Self {
-            arena_count: self.arena_count.max(log_count.div_ceil(ARENA_LOG_COUNT)),
-            ..self
-        }
+        Self { arena_count: self.arena_count.max(log_count.div_ceil(ARENA_LOG_COUNT)), ..self }
     }
 
     /// The size of a log's segments, if compaction, or its size limit and granularity, ask for less than the usual one.
@@ -81,10 +78,7 @@ impl Shape {
             return Some(COMPACTED_SEGMENT_SIZE.min(self.segment_size_max));
         }
         let local = log.tiering.local().and_then(|it| it.bytes);
-        let wanted = [
-            log.granularity.bytes,
-            local.map(|it| it / LOCAL_SEGMENT_PART),
-        ];
+        let wanted = [log.granularity.bytes, local.map(|it| it / LOCAL_SEGMENT_PART)];
         let size = (wanted.into_iter().flatten().min()?)
             .max(local.or(log.retention?.bytes)? / GRANULE_COUNT_MAX)
             .max(self.segment_write_size as u64 / 2);
@@ -106,9 +100,7 @@ impl Shape {
     /// The bytes that one segment write of a log collects.
     pub(super) fn batch_size(&self, log: &Log) -> usize {
         let small = self.small_segment_size(log);
-        small.map_or(self.segment_write_size, |size| {
-            self.segment_write_size.min(size as usize)
-        })
+        small.map_or(self.segment_write_size, |size| self.segment_write_size.min(size as usize))
     }
 
     /// The producers that a log of an upgraded cluster remembers. Its checkpoint must fit in a flush.
@@ -120,21 +112,14 @@ impl Shape {
     /// For tests: in a short run the journal wraps, caches evict and segments are sealed.
     #[cfg(feature = "sim")]
     pub const SMALL: Self = Self {
-        ring: Ring {
-            file_size: 512 << 10,
-            file_count: 3,
-            run_size: 64 << 10,
-        },
+        ring: Ring { file_size: 512 << 10, file_count: 3, run_size: 64 << 10 },
         arena_size: 256 << 10,
         arena_count: 4,
         segment_write_size: 32 << 10,
         segment_size_max: 96 << 10,
         segment_read_size: 128 << 10,
         catch_up_size: 64 << 10,
-        bounds: Bounds {
-            tail_keep_count: 10,
-            undecided_size_full: 256 << 10,
-        },
+        bounds: Bounds { tail_keep_count: 10, undecided_size_full: 256 << 10 },
         journal_writes_max: JOURNAL_WRITES_MAX,
         sends_early: true,
     };
@@ -173,9 +158,8 @@ impl Shape {
 
     /// One segment write with head and padding. A half-full batch may still take the largest block.
     pub(super) fn segment_memory_size(&self) -> usize {
-        let gathered = self
-            .segment_write_size
-            .max(self.segment_write_size / 2 + self.block_size_max());
+        let gathered =
+            self.segment_write_size.max(self.segment_write_size / 2 + self.block_size_max());
         (gathered + SEGMENT_HEAD_SIZE_MAX + SECTOR_SIZE).next_multiple_of(SECTOR_SIZE)
     }
 

@@ -57,10 +57,7 @@ impl Shard {
                 rtt_ns: self.peers.liveness.round_trip(peer).0,
                 // Only an answered heartbeat proves that the link works in both directions.
                 connected: u8::from(
-                    self.peers
-                        .liveness
-                        .stable_since(self.cx.now, peer)
-                        .is_some()
+                    self.peers.liveness.stable_since(self.cx.now, peer).is_some()
                         || self.peers.waits_with(peer),
                 ),
             });
@@ -82,17 +79,16 @@ impl Shard {
             peers,
             alarms,
             storage: self.cx.config.storage.clone().into_bytes(),
-            groups: slots
-                .iter()
-                .map(|slot| group_status(&groups[*slot]))
-                .collect(),
+            groups: slots.iter().map(|slot| group_status(&groups[*slot])).collect(),
             progress: slots.iter().flat_map(|slot| self.progress(*slot)).collect(),
             stages: (self.cx.stages.summary().into_iter())
                 .chain(self.cx.backpressure.summary(self.cx.now))
-                .chain(is_receiving.then(|| StageStatus {
-                    stage: Status::RECEIVING,
-                    ..StageStatus::default()
-                }))
+                .chain(
+                    is_receiving.then(|| StageStatus {
+                        stage: Status::RECEIVING,
+                        ..StageStatus::default()
+                    }),
+                )
                 .collect(),
             timeout_reason: self.peers.liveness.reason().code(),
             ..self.repair.counters()
@@ -147,11 +143,7 @@ impl Shard {
         ReplicaStatus {
             node: node.0,
             durable: durable.0,
-            lag_bytes: if is_silent {
-                0
-            } else {
-                group.size_after(durable)
-            },
+            lag_bytes: if is_silent { 0 } else { group.size_after(durable) },
             group: group.id().0,
             state: state.code(),
         }
@@ -160,10 +152,7 @@ impl Shard {
     /// A follower's durable index and state, in a group that this node leads.
     fn follower_state(&self, slot: Slot, node: NodeId) -> (Index, ReplicaState) {
         let group = &self.replicas.groups[slot];
-        let progress = group
-            .raft()
-            .progress(node)
-            .expect("a leader follows every member");
+        let progress = group.raft().progress(node).expect("a leader follows every member");
         let state = if !self.peers.liveness.is_heard(self.cx.now, node) {
             ReplicaState::Absent
         } else if self.repair.agreement(slot).differs(node) {

@@ -63,9 +63,7 @@ impl Shard {
         self.finish_turn();
         let own = earliest([self.requests.deadline(), self.gathers_until]);
         self.cx.deadline = match self.replicas.groups.are_all_asleep() {
-            true => own.map_or(self.upkeep.short_until, |it| {
-                it.min(self.upkeep.short_until)
-            }),
+            true => own.map_or(self.upkeep.short_until, |it| it.min(self.upkeep.short_until)),
             false => self.cx.now,
         };
     }
@@ -88,9 +86,7 @@ impl Shard {
             return;
         }
         self.peers.liveness.on_stall(now, self.cx.lateness());
-        self.cx
-            .pace
-            .advance(now, self.replicas.journal.is_writing());
+        self.cx.pace.advance(now, self.replicas.journal.is_writing());
         self.replication().answer_vote_requests();
         self.route_events();
         self.peers().retune();
@@ -164,9 +160,7 @@ impl Shard {
         let journal = &self.replicas.journal;
         if let Some((position, sector)) = self.storage.marker.next_write(&self.cx, journal) {
             self.replication.writes().marker_since = Some(self.cx.now);
-            self.cx
-                .effects
-                .push(Effect::StorePersist { position, sector });
+            self.cx.effects.push(Effect::StorePersist { position, sector });
         }
         self.transfer().expire_fetches();
         self.route_events();
@@ -194,8 +188,7 @@ impl Shard {
             let group = &self.replicas.groups[slot];
             if group.is_dirty() {
                 if group.raft().needs_flush() {
-                    self.replicas()
-                        .notify_raft(slot, |raft, out| raft.flush(now, out));
+                    self.replicas().notify_raft(slot, |raft, out| raft.flush(now, out));
                     self.route_events();
                 }
                 self.replicas.groups[slot].on_flushed();

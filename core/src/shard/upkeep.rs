@@ -78,9 +78,7 @@ impl Shard {
 
     fn review_at(&self, since: Nanos) -> Nanos {
         let delay = DELAY_PER_GROUP.0 * self.replicas.groups.unreviewed_count();
-        since.after(Nanos(
-            delay.clamp(INTERVAL.0, DELAY_MAX.0) * self.review_factor(),
-        ))
+        since.after(Nanos(delay.clamp(INTERVAL.0, DELAY_MAX.0) * self.review_factor()))
     }
 
     fn review_factor(&self) -> u64 {

@@ -183,9 +183,7 @@ impl SharedFiles {
         // Only spans that were read from the map show that memory has all of it.
         let is_from_map = |it: &Span| state.space.has(it.file) && !known.contains(it);
         let cached = self.cached(segment).filter(|it| it.iter().any(is_from_map));
-        let spans = cached
-            .map(|it| it.to_vec())
-            .or(is_verified.then_some(known));
+        let spans = cached.map(|it| it.to_vec()).or(is_verified.then_some(known));
         Ok(spans.map(|spans| SpanList { next_file, spans }))
     }
 }

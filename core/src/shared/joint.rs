@@ -34,8 +34,7 @@ impl Announcements {
     pub fn announce(&mut self, now: Nanos, spans: &[Span], capacity: usize) -> bool {
         let is_recent = |at: Nanos| now < at.after(ANNOUNCEMENT_TTL);
         if self.0.len() > FILE_COUNT_MAX {
-            self.0
-                .retain(|_, logs| logs.values().any(|it| is_recent(it.0)));
+            self.0.retain(|_, logs| logs.values().any(|it| is_recent(it.0)));
             while self.0.len() > FILE_COUNT_MAX / 2 && self.0.pop_first().is_some() {}
         }
         let count = AHEAD_COUNT_MAX.min(capacity / (2 * JOURNAL_FILE_SIZE as usize));
@@ -57,9 +56,7 @@ impl Announcements {
     pub fn take(&mut self, now: Nanos, span: &Span) -> Option<JointRead> {
         let logs = self.0.get_mut(&span.file)?;
         let own = logs.get_mut(&span.segment.0)?.1.take()?;
-        let others = logs
-            .values_mut()
-            .filter(|it| now < it.0.after(ANNOUNCEMENT_TTL));
+        let others = logs.values_mut().filter(|it| now < it.0.after(ANNOUNCEMENT_TTL));
         let all = Vec::from_iter(others.filter_map(|it| it.1.take()).chain([own]));
         (all.len() > 1).then(|| JointRead::new(all))
     }
@@ -85,10 +82,7 @@ impl JointRead {
         extents.sort_unstable_by_key(|it| it.0.start);
         let (mut requests, mut wanted_size) = (VecDeque::<Request>::new(), 0);
         for (extent, span) in extents {
-            let (size, end) = (
-                extent.end - extent.start,
-                extent.end.next_multiple_of(SECTOR),
-            );
+            let (size, end) = (extent.end - extent.start, extent.end.next_multiple_of(SECTOR));
             // Up to a quarter of a request is other logs' blocks, or as much as a further request would waste.
             let joins = |it: &&mut Request| {
                 let is_dense = 3 * (end - it.0.start) <= 4 * (wanted_size + size);
@@ -99,10 +93,8 @@ impl JointRead {
                 (last.0.end, wanted_size) = (end.max(last.0.end), wanted_size + size);
                 last.1.push((extent, span));
             } else {
-                requests.push_back(Request(
-                    extent.start / SECTOR * SECTOR..end,
-                    vec![(extent, span)],
-                ));
+                requests
+                    .push_back(Request(extent.start / SECTOR * SECTOR..end, vec![(extent, span)]));
                 wanted_size = size;
             }
         }
@@ -172,11 +164,7 @@ mod tests {
             let mut map = ExtentMap::at(file << 20);
             (0..40)
                 .for_each(|round| assert!(map.push((30 * round + u64::from(log)) * BLOCK, BLOCK)));
-            Span {
-                segment: (GroupId(log), 0),
-                file,
-                map: Arc::new(map),
-            }
+            Span { segment: (GroupId(log), 0), file, map: Arc::new(map) }
         };
         (0..40).map(span).collect()
     }
@@ -208,10 +196,7 @@ mod tests {
     fn only_recent_readers_share_requests_and_only_of_near_blocks() {
         let (soon, late, large) = (Nanos(1), ANNOUNCEMENT_TTL, 8 << 30);
         assert_eq!(plan(0..10, 1, soon, large), Some((40, 1.0)));
-        assert_eq!(
-            plan([0, 10, 20].into_iter(), 31, soon, large),
-            Some((120, 1.2))
-        );
+        assert_eq!(plan([0, 10, 20].into_iter(), 31, soon, large), Some((120, 1.2)));
         assert_eq!(plan(0..1, 1, soon, large), None);
         assert_eq!(plan(0..10, 32, soon, large), None);
         assert_eq!(plan(0..10, 1, late, large), None);

@@ -116,10 +116,7 @@ pub fn fill<D: ReadDisk>(
     let end = end.min(position + size as u64);
     bytes.resize(bytes.len().max(end.saturating_sub(position) as usize), 0);
     let first = spans.partition_point(|span| span.range().end <= position);
-    for span in spans[first..]
-        .iter()
-        .take_while(|it| it.range().start < end)
-    {
+    for span in spans[first..].iter().take_while(|it| it.range().start < end) {
         read_span(disk, span, position, bytes)?;
     }
     Ok(())

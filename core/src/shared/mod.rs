@@ -85,11 +85,7 @@ impl SharedFiles {
             space: Space::new(&files),
             ..State::default()
         };
-        Ok(Self {
-            lookup: Mutex::new(lookup),
-            state: Mutex::new(state),
-            table_count,
-        })
+        Ok(Self { lookup: Mutex::new(lookup), state: Mutex::new(state), table_count })
     }
 
     /// Names the shard's logs. Their spans are kept even while their segments are missing.
@@ -174,10 +170,7 @@ impl SharedFiles {
             lookup.add(spans.to_vec());
             (spans.iter()).for_each(|span| lookup.set_free(span.segment, span.range().end));
         }
-        let table = SpanList {
-            next_file: state.next_file,
-            spans: spans.to_vec(),
-        };
+        let table = SpanList { next_file: state.next_file, spans: spans.to_vec() };
         disk.put(Name::Table(file), &table.encode())?;
         disk.link(slot, file)?;
         Ok(true)

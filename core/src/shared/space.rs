@@ -229,8 +229,7 @@ impl SharedFiles {
                 let (list, _) = self.resolve(disk, segment)?;
                 for span in list.spans.iter().filter(|span| span.file < below) {
                     let file = state.space.files.get_mut(&span.file);
-                    file.into_iter()
-                        .for_each(|it| it.live_size += span.map.size());
+                    file.into_iter().for_each(|it| it.live_size += span.map.size());
                 }
             }
         }
@@ -358,11 +357,7 @@ impl SharedFiles {
         state: &mut State,
         copy_size: u64,
     ) -> Result<Next, D::Error> {
-        let job = state
-            .space
-            .emptying
-            .as_ref()
-            .expect("checked by the caller");
+        let job = state.space.emptying.as_ref().expect("checked by the caller");
         let (file, done) = (job.file, job.copied_size);
         let next = job.segments.last().copied();
         let Some(segment) = next.filter(|_| !bugs::is_on(Bug::SharedFileDeletedBeforeCopy)) else {

@@ -101,18 +101,12 @@ impl Graph {
             if is_both && from > to {
                 continue;
             }
-            let (sign, gap) = (
-                if is_both { '-' } else { '>' },
-                if text.is_empty() { "" } else { " " },
-            );
+            let (sign, gap) =
+                (if is_both { '-' } else { '>' }, if text.is_empty() { "" } else { " " });
             write!(text, "{gap}{}{sign}{}", from + 1, to + 1)
                 .expect("writing to a string cannot fail");
         }
-        if text.is_empty() {
-            "none".to_owned()
-        } else {
-            text
-        }
+        if text.is_empty() { "none".to_owned() } else { text }
     }
 }
 
@@ -194,18 +188,12 @@ impl Case {
     #[must_use]
     pub fn fate(&self) -> Fate {
         let nodes = 0..self.graph.node_count;
-        let mut hubs = nodes
-            .filter(|node| self.graph.reaches_majority(*node))
-            .peekable();
+        let mut hubs = nodes.filter(|node| self.graph.reaches_majority(*node)).peekable();
         if hubs.peek().is_none() {
             return Fate::Apart;
         }
         let is_current = |hub: Party| self.stale != Some(hub) || self.graph.has(self.leader, hub);
-        if hubs.any(is_current) {
-            Fate::Lives
-        } else {
-            Fate::Outdated
-        }
+        if hubs.any(is_current) { Fate::Lives } else { Fate::Outdated }
     }
 
     /// Simulates the case.
@@ -218,10 +206,7 @@ impl Case {
         if let Some(stale) = self.stale {
             experiment.set_all_blocked(|from, to| (from == stale) != (to == stale), true);
             experiment.append_everywhere();
-            assert!(
-                experiment.wait(COMMIT_SPAN).is_some(),
-                "a majority did not commit"
-            );
+            assert!(experiment.wait(COMMIT_SPAN).is_some(), "a majority did not commit");
             experiment.set_all_blocked(|from, to| (from == stale) != (to == stale), false);
         }
         let timeout = experiment.cluster.timeout();
@@ -234,20 +219,12 @@ impl Case {
         if live_after.is_some() {
             experiment.cluster.run_for(limit);
             experiment.append_everywhere();
-            assert!(
-                experiment.wait(limit).is_some(),
-                "progress stopped on an unchanged graph"
-            );
+            assert!(experiment.wait(limit).is_some(), "progress stopped on an unchanged graph");
         }
         let later_leader_count = experiment.leader_count;
         experiment.set_all_blocked(is_cut, false);
         experiment.append_everywhere();
-        Outcome {
-            timeout,
-            live_after,
-            later_leader_count,
-            healed_after: experiment.wait(limit),
-        }
+        Outcome { timeout, live_after, later_leader_count, healed_after: experiment.wait(limit) }
     }
 }
 
@@ -281,16 +258,8 @@ impl Experiment {
         }
         let observations = cluster.take_observations();
         let leads = |it: &Observation| matches!(it, Observation::Leads { node, .. } if *node == case.leader);
-        assert!(
-            observations.iter().any(leads),
-            "the leadership transfer failed"
-        );
-        Self {
-            cluster,
-            round: 0,
-            is_acked: false,
-            leader_count: 0,
-        }
+        assert!(observations.iter().any(leads), "the leadership transfer failed");
+        Self { cluster, round: 0, is_acked: false, leader_count: 0 }
     }
 
     fn set_all_blocked(&mut self, is_cut: impl Fn(Party, Party) -> bool, is_blocked: bool) {
@@ -334,11 +303,7 @@ impl Experiment {
         match observation {
             Observation::Leads { .. } => self.leader_count += 1,
             Observation::StepsDown { .. } => {}
-            Observation::Completed {
-                client,
-                operation: Operation::Append(text),
-                answer,
-            } => {
+            Observation::Completed { client, operation: Operation::Append(text), answer } => {
                 // Ignore replies from earlier rounds.
                 if text != format!("{}-{client}", self.round) {
                     return;
@@ -372,9 +337,7 @@ pub fn table(graphs: &[Graph]) -> String {
         let row = rows.entry((shape.links.len(), shape)).or_default();
         row.graph_count += 1;
         for case in Case::of(std::slice::from_ref(graph)) {
-            *row.counts
-                .entry((case.stale.is_some(), case.fate()))
-                .or_default() += 1;
+            *row.counts.entry((case.stale.is_some(), case.fate())).or_default() += 1;
         }
     }
     let mut text =
@@ -392,21 +355,12 @@ pub fn table(graphs: &[Graph]) -> String {
 impl Row {
     fn text(&self, is_stale: bool) -> String {
         let count = |fate| self.counts.get(&(is_stale, fate)).copied().unwrap_or(0);
-        let fates = [
-            (Fate::Lives, "live"),
-            (Fate::Outdated, "outdated"),
-            (Fate::Apart, "apart"),
-        ];
-        let met: Vec<_> = fates
-            .into_iter()
-            .filter(|(fate, _)| count(*fate) > 0)
-            .collect();
+        let fates = [(Fate::Lives, "live"), (Fate::Outdated, "outdated"), (Fate::Apart, "apart")];
+        let met: Vec<_> = fates.into_iter().filter(|(fate, _)| count(*fate) > 0).collect();
         match met.as_slice() {
             [(_, word)] => word.to_string(),
             _ => {
-                let parts = met
-                    .iter()
-                    .map(|(fate, word)| format!("{} {word}", count(*fate)));
+                let parts = met.iter().map(|(fate, word)| format!("{} {word}", count(*fate)));
                 parts.collect::<Vec<_>>().join(", ")
             }
         }

@@ -125,9 +125,7 @@ pub fn run(swarm: &Swarm, sink: Option<Sink<'_>>) -> Result<Report, Box<Failure>
     });
     result.map_err(|violation| {
         let Violation { invariant, detail } = violation;
-        world
-            .trace
-            .emit(Lane::World, "broken", format_args!("{invariant}"));
+        world.trace.emit(Lane::World, "broken", format_args!("{invariant}"));
         Box::new(Failure {
             seed: swarm.seed,
             invariant,
@@ -228,11 +226,7 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     let is_quick = quota == 0 && topology.all(|it| it.move_rate_limit.is_none());
     wait_for(
         world,
-        if is_quick {
-            CHANGES_SPAN
-        } else {
-            Nanos(20 * CHANGES_SPAN.0)
-        },
+        if is_quick { CHANGES_SPAN } else { Nanos(20 * CHANGES_SPAN.0) },
         Phase::Changes,
     );
     if quota > 0 {
@@ -299,10 +293,7 @@ fn stop_gracefully(world: &mut World<'_>) {
     let any = world.rng.below(node_count as u64) as usize;
     let node = leader.filter(|_| !world.rng.one_in(4)).unwrap_or(any);
     let (generation, quiet) = (world.nodes[node].generation, QuietPeriod::new(world));
-    assert!(
-        world.request_stop(node),
-        "the node is running and not yet stopping"
-    );
+    assert!(world.request_stop(node), "the node is running and not yet stopping");
     let from = world.now;
     while world.nodes[node].generation == generation {
         next(world);
@@ -353,9 +344,7 @@ fn audit(world: &mut World<'_>) {
 }
 
 fn audit_span(world: &World<'_>) -> Nanos {
-    AUDIT_SPAN.after(Nanos(
-        AUDIT_TIMEOUT_COUNT * world.swarm.election_timeout().0,
-    ))
+    AUDIT_SPAN.after(Nanos(AUDIT_TIMEOUT_COUNT * world.swarm.election_timeout().0))
 }
 
 fn begin_audit(world: &mut World<'_>) {
@@ -363,9 +352,7 @@ fn begin_audit(world: &mut World<'_>) {
         let groups = match &world.operator {
             None => world.groups.clone(),
             Some(operator) => {
-                let held = operator
-                    .topology()
-                    .logs_of(world.nodes[node].id, world.shard);
+                let held = operator.topology().logs_of(world.nodes[node].id, world.shard);
                 held.map(|(group, _)| group)
                     .filter(|group| *group != CATALOG && Some(*group) != world.restored_log())
                     .collect()
@@ -386,9 +373,7 @@ fn finish_audit(world: &World<'_>) {
     let group_of = |id: u64| {
         let models = producers(world).map(|it| (it.id, it.position));
         let mut all = models.chain(world.real_clients().map(|it| (it.producer, it.position)));
-        all.find(|(producer, _)| *producer == id)
-            .expect("a producer of this run")
-            .1
+        all.find(|(producer, _)| *producer == id).expect("a producer of this run").1
     };
     for audit in readers(world).filter_map(Reader::finished) {
         audit.finish(&world.history, group_of);
@@ -401,11 +386,7 @@ fn wait_for(world: &mut World<'_>, span_max: Nanos, phase: Phase) -> Nanos {
     let deadline = from.after(span_max);
     while !phase.is_over(world) {
         next(world);
-        assert!(
-            world.now < deadline,
-            "recovery timed out: {}",
-            describe_cluster(world, phase)
-        );
+        assert!(world.now < deadline, "recovery timed out: {}", describe_cluster(world, phase));
     }
     world.now.since(from)
 }
@@ -445,11 +426,7 @@ impl Phase {
                     && world.real_clients().all(RealClient::is_idle)
             }
             Self::Convergence => {
-                let expected = world
-                    .nodes
-                    .iter()
-                    .filter(|node| !node.is_permanently_down)
-                    .count();
+                let expected = world.nodes.iter().filter(|node| !node.is_permanently_down).count();
                 world.oracle.has_converged(shards(world), expected)
             }
             Self::Links => {
@@ -458,9 +435,7 @@ impl Phase {
                 links.all(|link| link.stream().is_some())
             }
             Self::Restore => !world.is_restoring(),
-            Self::Audits => readers(world)
-                .filter(|reader| reader.is_audit())
-                .all(Reader::is_done),
+            Self::Audits => readers(world).filter(|reader| reader.is_audit()).all(Reader::is_done),
         }
     }
 }
@@ -480,10 +455,7 @@ fn readers<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Reader> {
 }
 
 fn shards<'w>(world: &'w World<'_>) -> impl Iterator<Item = &'w Shard> {
-    world
-        .nodes
-        .iter()
-        .filter_map(|node| node.process.as_ref().map(|process| &process.shard))
+    world.nodes.iter().filter_map(|node| node.process.as_ref().map(|process| &process.shard))
 }
 
 /// Describes every replica and link, for the message of a missed deadline.
@@ -497,11 +469,7 @@ fn describe_cluster(world: &World<'_>, phase: Phase) -> String {
             let (role, term) = (raft.role(), raft.term());
             let (commit, durable, last) = (raft.commit(), raft.durable(), raft.last());
             text += &format!("\n  node {node} {role:?} in {term}: {commit} {durable} {last}");
-            if let Some(log) = machine
-                .topology
-                .as_ref()
-                .and_then(|it| it.logs.get(&raft.group()))
-            {
+            if let Some(log) = machine.topology.as_ref().and_then(|it| it.logs.get(&raft.group())) {
                 text += &format!(
                     " in {}, {:?}, {:?}, moving to {:?}",
                     log.name,

@@ -55,11 +55,7 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
         return;
     };
     let has_services = has_services(swarm);
-    let swarm = if has_services {
-        &for_services(swarm)
-    } else {
-        swarm
-    };
+    let swarm = if has_services { &for_services(swarm) } else { swarm };
     let swarm = Swarm {
         // The client relies on TCP: a duplicate of a refused attempt could be stored.
         client_faults: false,
@@ -73,16 +69,8 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
     let trace = std::mem::replace(&mut world.trace, Trace::new(None));
     *world = World::new(swarm, trace);
     (world.now, world.marks) = (start, marks);
-    let with = if has_services {
-        "services"
-    } else {
-        "real clients"
-    };
-    world.trace.emit(
-        Lane::World,
-        "pass",
-        format_args!("a new cluster starts, with {with}"),
-    );
+    let with = if has_services { "services" } else { "real clients" };
+    world.trace.emit(Lane::World, "pass", format_args!("a new cluster starts, with {with}"));
     if world.swarm.has_changes() {
         world.add_operator();
         // The real clients send no fencing tokens.
@@ -93,10 +81,7 @@ pub(super) fn run(world: &mut World<'_>, swarm: &Swarm) {
         true => world.add_services(),
         false => world.add_real_clients(),
     }
-    burst
-        .faults
-        .iter_mut()
-        .for_each(|fault| fault.at = start.after(fault.at));
+    burst.faults.iter_mut().for_each(|fault| fault.at = start.after(fault.at));
     world.begin_burst(&burst);
     run_until(world, start.after(burst.until));
     heal(world, world.marks.acked);

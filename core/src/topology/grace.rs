@@ -80,10 +80,7 @@ impl Grace {
             true => self.end_in(group, self.ended),
             false => u64::MAX,
         };
-        Permit {
-            uptime: self.uptime,
-            end,
-        }
+        Permit { uptime: self.uptime, end }
     }
 
     fn end_in(&self, group: GroupId, period: u64) -> u64 {

@@ -85,10 +85,7 @@ impl Tiering {
     /// The limits of the disks, if they apply.
     #[must_use]
     pub fn local(&self) -> Option<Retention> {
-        self.is_on().then_some(Retention {
-            bytes: self.local_bytes,
-            seconds: self.local_seconds,
-        })
+        self.is_on().then_some(Retention { bytes: self.local_bytes, seconds: self.local_seconds })
     }
 
     /// Takes the fields that `change` sets. There, `u64::MAX` lifts a limit.
@@ -135,10 +132,7 @@ impl Claim {
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (number, random) = name.split_once('-')?;
-        Some(Self {
-            number: number.parse().ok()?,
-            random: random.parse().ok()?,
-        })
+        Some(Self { number: number.parse().ok()?, random: random.parse().ok()? })
     }
 }
 
@@ -173,9 +167,7 @@ impl Topology {
 
     /// Whether the node cannot use the archive, although another can.
     pub(crate) fn lacks_archive(&self, node: NodeId) -> bool {
-        self.archive
-            .as_ref()
-            .is_some_and(|it| it.lacks_archive(node))
+        self.archive.as_ref().is_some_and(|it| it.lacks_archive(node))
     }
 
     /// Whether any log may have objects in the archive.

@@ -20,11 +20,7 @@ pub(crate) fn play(seed: u64) {
     node.start().expect("an empty disk is valid");
     node.turn();
     assert!(node.is_open(), "the first write has not completed");
-    let mut run = Run {
-        node,
-        random: Random::new(seed),
-        connection_count: 0,
-    };
+    let mut run = Run { node, random: Random::new(seed), connection_count: 0 };
     for _ in 0..100 {
         match run.random.below(3) {
             0 => run.skip_handshake(),
@@ -69,10 +65,7 @@ impl Run {
         bytes.truncate(32 + self.random.below(bytes.len() as u64 - 32) as usize);
         let mut assembler = assemble(bytes.into());
         assembler.set_gate(Gate::Hello);
-        assert!(
-            assembler.next().is_err(),
-            "no frame is buffered before the handshake"
-        );
+        assert!(assembler.next().is_err(), "no frame is buffered before the handshake");
     }
 
     /// A small number, or one beyond the range of terms and indexes.
@@ -143,12 +136,7 @@ impl Run {
 
     fn connect_as_peer(&mut self, lane: Lane) -> ConnectionId {
         let connection = self.connect();
-        let body = Hello {
-            node: 2 + self.random.below(2),
-            shard: 0,
-            lane: lane.code(),
-            ..hello()
-        };
+        let body = Hello { node: 2 + self.random.below(2), shard: 0, lane: lane.code(), ..hello() };
         self.node.send(connection, &body, &[]);
         connection
     }

@@ -112,11 +112,7 @@ impl Instrument {
         }));
         inject(None);
         let invariant = PLAYING.take().expect("set above");
-        if matches!(played, Ok(true)) {
-            Ok(())
-        } else {
-            Err(invariant)
-        }
+        if matches!(played, Ok(true)) { Ok(()) } else { Err(invariant) }
     }
 }
 
@@ -140,13 +136,9 @@ fn capture_panics() {
             if !PLAYING.with_borrow(Option::is_some) {
                 return usual(panic);
             }
-            let text = panic
-                .payload_as_str()
-                .unwrap_or("a panic without a message");
+            let text = panic.payload_as_str().unwrap_or("a panic without a message");
             let text = text.lines().next().unwrap_or_default();
-            let text = text
-                .strip_prefix("assertion `left == right` failed: ")
-                .unwrap_or(text);
+            let text = text.strip_prefix("assertion `left == right` failed: ").unwrap_or(text);
             let invariant = text.split(": ").next().unwrap_or_default();
             PLAYING.set(Some(without_numbers(invariant)));
         }));

@@ -56,11 +56,8 @@ fn each_bug_is_caught() {
             // Bypasses the harness, which hides the output of passing tests.
             let seed = found.seed;
             let hint = "BUGS_UPDATE=1 records it";
-            writeln!(
-                stderr(),
-                "{switch:?}: stale record, caught by seed {seed}; {hint}"
-            )
-            .expect("standard error");
+            writeln!(stderr(), "{switch:?}: stale record, caught by seed {seed}; {hint}")
+                .expect("standard error");
         }
         Ok(())
     });
@@ -86,12 +83,7 @@ fn catch(
             continue;
         }
         return match instrument.play(seed, None) {
-            Ok(()) => Ok(Record {
-                switch,
-                instrument,
-                seed,
-                broken,
-            }),
+            Ok(()) => Ok(Record { switch, instrument, seed, broken }),
             Err(broken) => Err(format!("seed {seed} fails without the bug: {broken}")),
         };
     }
@@ -120,13 +112,6 @@ fn a_stale_seed_falls_back_to_a_search_for_the_same_invariant() {
 #[test]
 fn a_seed_passes_without_a_bug_and_fails_with_one() {
     assert_eq!(Instrument::Raft.play(1, None), Ok(()));
-    let fails = |seed| {
-        Instrument::Raft
-            .play(seed, Some(Bug::AckBeforeSync))
-            .is_err()
-    };
-    assert!(
-        (0..20).any(fails),
-        "the early acknowledgement was not caught"
-    );
+    let fails = |seed| Instrument::Raft.play(seed, Some(Bug::AckBeforeSync)).is_err();
+    assert!((0..20).any(fails), "the early acknowledgement was not caught");
 }

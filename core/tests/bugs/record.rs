@@ -57,13 +57,7 @@ pub(crate) fn write(found: Option<&Record>) {
     records.extend(found.cloned());
     records.sort_by_key(|record| record.switch);
     let mut text = HEAD.to_owned();
-    for Record {
-        switch,
-        instrument,
-        seed,
-        broken,
-    } in records
-    {
+    for Record { switch, instrument, seed, broken } in records {
         let instrument = format!("{instrument:?}").to_lowercase();
         text += &format!("{switch:?} {instrument} {seed} {broken}\n");
     }

@@ -65,25 +65,15 @@ impl Search {
         let instrument = instrument.or(Instrument::of(switch));
         let instrument = instrument.expect("this bug has a test of its own");
         let began = cpu_time();
-        let mut search = Self {
-            switch,
-            instrument,
-            seed_count: 0,
-            spent: Duration::ZERO,
-            found: None,
-        };
+        let mut search =
+            Self { switch, instrument, seed_count: 0, spent: Duration::ZERO, found: None };
         while search.found.is_none() && search.spent < limit {
             let seed = first + search.seed_count;
             search.seed_count += 1;
             if let Err(broken) = instrument.play(seed, Some(switch)) {
                 let without_bug = instrument.play(seed, None);
                 assert_eq!(without_bug, Ok(()), "seed {seed} fails without any bug");
-                search.found = Some(Record {
-                    switch,
-                    instrument,
-                    seed,
-                    broken,
-                });
+                search.found = Some(Record { switch, instrument, seed, broken });
             }
             search.spent = cpu_time() - began;
         }
@@ -91,13 +81,7 @@ impl Search {
     }
 
     fn print(&self) {
-        let Self {
-            switch,
-            instrument,
-            seed_count,
-            spent,
-            found,
-        } = self;
+        let Self { switch, instrument, seed_count, spent, found } = self;
         let broken = found.as_ref().map_or("nothing", |found| &found.broken);
         let spent = spent.as_secs_f64();
         println!("| {switch:?} | {instrument:?} | {seed_count} | {spent:.1} | {broken} |");
@@ -116,9 +100,7 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(list: &[T], act: impl Fn(&T) -> R + 
                     let position = next.lock().expect("the lock is not poisoned").next();
                     let Some(position) = position else { return };
                     let result = act(&list[position]);
-                    done.lock()
-                        .expect("the lock is not poisoned")
-                        .push((position, result));
+                    done.lock().expect("the lock is not poisoned").push((position, result));
                 }
             });
         }

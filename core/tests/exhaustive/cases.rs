@@ -30,13 +30,8 @@ pub(crate) const NOTHING: Budget = Budget {
     delays: 0,
 };
 
-const BOUNDS: Bounds = Bounds {
-    term_max: 3,
-    last_max: 4,
-    wires_max: 4,
-    runs_max: 0,
-    budget: NOTHING,
-};
+const BOUNDS: Bounds =
+    Bounds { term_max: 3, last_max: 4, wires_max: 4, runs_max: 0, budget: NOTHING };
 
 pub(crate) const CASES: [Case; 19] = [
     Case {
@@ -44,12 +39,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Fresh,
         bounds: Bounds {
             wires_max: 3,
-            budget: Budget {
-                elections: 1,
-                proposals: 1,
-                duplicates: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, proposals: 1, duplicates: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 278_000,
@@ -59,11 +49,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Fresh,
         bounds: Bounds {
             runs_max: 1,
-            budget: Budget {
-                elections: 2,
-                crashes: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 2, crashes: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -73,11 +59,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Fresh,
         bounds: Bounds {
             wires_max: 3,
-            budget: Budget {
-                elections: 3,
-                duplicates: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 3, duplicates: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -87,13 +69,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Led,
         bounds: Bounds {
             runs_max: 2,
-            budget: Budget {
-                proposals: 2,
-                crashes: 1,
-                beats: 1,
-                duplicates: 1,
-                ..NOTHING
-            },
+            budget: Budget { proposals: 2, crashes: 1, beats: 1, duplicates: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -102,12 +78,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "succession: the next leader, a crash",
         start: Start::Led,
         bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                proposals: 1,
-                crashes: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, proposals: 1, crashes: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -117,12 +88,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Led,
         bounds: Bounds {
             runs_max: 1,
-            budget: Budget {
-                elections: 1,
-                proposals: 1,
-                crashes: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, proposals: 1, crashes: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -131,12 +97,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "transfer: completed or abandoned",
         start: Start::Led,
         bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                proposals: 1,
-                transfers: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, proposals: 1, transfers: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -145,12 +106,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "conflict: a deposed leader's blocks, resent and duplicated",
         start: Start::Parted,
         bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                duplicates: 1,
-                resends: 2,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, duplicates: 1, resends: 2, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -158,14 +114,7 @@ pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "back-off: a deposed leader's blocks, without elections",
         start: Start::Parted,
-        bounds: Bounds {
-            budget: Budget {
-                beats: 1,
-                resends: 2,
-                ..NOTHING
-            },
-            ..BOUNDS
-        },
+        bounds: Bounds { budget: Budget { beats: 1, resends: 2, ..NOTHING }, ..BOUNDS },
         states_min: 600_000,
     },
     Case {
@@ -173,12 +122,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Parted,
         bounds: Bounds {
             runs_max: 2,
-            budget: Budget {
-                crashes: 1,
-                beats: 1,
-                resends: 2,
-                ..NOTHING
-            },
+            budget: Budget { crashes: 1, beats: 1, resends: 2, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -186,39 +130,20 @@ pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "reads: two on one leader, and the next leader",
         start: Start::Led,
-        bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                reads: 2,
-                ..NOTHING
-            },
-            ..BOUNDS
-        },
+        bounds: Bounds { budget: Budget { elections: 1, reads: 2, ..NOTHING }, ..BOUNDS },
         states_min: 600_000,
     },
     Case {
         name: "late reads: on a deposed leader, with duplicate replies",
         start: Start::Parted,
-        bounds: Bounds {
-            budget: Budget {
-                reads: 2,
-                duplicates: 1,
-                ..NOTHING
-            },
-            ..BOUNDS
-        },
+        bounds: Bounds { budget: Budget { reads: 2, duplicates: 1, ..NOTHING }, ..BOUNDS },
         states_min: 600_000,
     },
     Case {
         name: "shortage: blocks partly stored for lack of space",
         start: Start::Parted,
         bounds: Bounds {
-            budget: Budget {
-                proposals: 1,
-                resends: 2,
-                shortages: 2,
-                ..NOTHING
-            },
+            budget: Budget { proposals: 1, resends: 2, shortages: 2, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -229,11 +154,7 @@ pub(crate) const CASES: [Case; 19] = [
         bounds: Bounds {
             term_max: 4,
             wires_max: 3,
-            budget: Budget {
-                elections: 1,
-                resends: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, resends: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -242,13 +163,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "loss: a disk loses a block or a vote, and the next leader",
         start: Start::Led,
         bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                proposals: 1,
-                damages: 1,
-                asks: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, proposals: 1, damages: 1, asks: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -257,12 +172,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "amnesia: the same in the first elections",
         start: Start::Fresh,
         bounds: Bounds {
-            budget: Budget {
-                elections: 2,
-                damages: 1,
-                asks: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 2, damages: 1, asks: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -271,14 +181,7 @@ pub(crate) const CASES: [Case; 19] = [
         name: "losses: two disks, one after the other",
         start: Start::Parted,
         bounds: Bounds {
-            budget: Budget {
-                elections: 1,
-                damages: 2,
-                asks: 2,
-                beats: 1,
-                resends: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, damages: 2, asks: 2, beats: 1, resends: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,
@@ -289,11 +192,7 @@ pub(crate) const CASES: [Case; 19] = [
         bounds: Bounds {
             runs_max: 1,
             last_max: 5,
-            budget: Budget {
-                changes: 1,
-                crashes: 1,
-                ..NOTHING
-            },
+            budget: Budget { changes: 1, crashes: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 100_000,
@@ -303,13 +202,7 @@ pub(crate) const CASES: [Case; 19] = [
         start: Start::Joint,
         bounds: Bounds {
             last_max: 5,
-            budget: Budget {
-                elections: 1,
-                damages: 1,
-                asks: 1,
-                resends: 1,
-                ..NOTHING
-            },
+            budget: Budget { elections: 1, damages: 1, asks: 1, resends: 1, ..NOTHING },
             ..BOUNDS
         },
         states_min: 600_000,

@@ -44,11 +44,7 @@ impl Walk {
         let state = start.state(&search, budget);
         let mut rules = search.properties();
         rules.retain(|rule| matches!(rule.expectation, Expectation::Always));
-        let mut walk = Self {
-            search,
-            rules,
-            seen: HashSet::new(),
-        };
+        let mut walk = Self { search, rules, seen: HashSet::new() };
         walk.visit(&state)?;
         Ok(walk)
     }
@@ -57,11 +53,7 @@ impl Walk {
         if !self.seen.insert(digest(state)) {
             return Ok(());
         }
-        if let Some(rule) = self
-            .rules
-            .iter()
-            .find(|rule| !(rule.condition)(&self.search, state))
-        {
+        if let Some(rule) = self.rules.iter().find(|rule| !(rule.condition)(&self.search, state)) {
             return Err(vec![rule.name.into(), format!("{state:?}")]);
         }
         let mut actions = Vec::new();
@@ -71,10 +63,9 @@ impl Walk {
                 Action::At(_, Input::Silence | Input::QuorumSilent | Input::HandoverOver) => {
                     continue;
                 }
-                Action::At(node, input) => (
-                    *node,
-                    matches!(input, Input::Crash { .. } | Input::Damage { .. }),
-                ),
+                Action::At(node, input) => {
+                    (*node, matches!(input, Input::Crash { .. } | Input::Damage { .. }))
+                }
                 Action::Deliver(wire) => (wire.to, false),
                 Action::AcceptLoss => (NodeId(1), true),
                 _ => continue,
@@ -109,10 +100,8 @@ impl Walk {
             Action::At(_, Input::Election) => {
                 for node in reach {
                     for input in [Input::Silence, Input::QuorumSilent] {
-                        state = self
-                            .search
-                            .follow(&state, &Action::At(*node, input))
-                            .unwrap_or(state);
+                        state =
+                            self.search.follow(&state, &Action::At(*node, input)).unwrap_or(state);
                     }
                 }
             }
@@ -146,10 +135,7 @@ impl Walk {
                 }
             }
         }
-        Err(vec![
-            "messages stop without timers".into(),
-            format!("{state:?}"),
-        ])
+        Err(vec!["messages stop without timers".into(), format!("{state:?}")])
     }
 }
 
@@ -158,11 +144,7 @@ fn is_vote(wire: &Wire) -> bool {
         *wire.body,
         Body::Message(
             Message::VoteRequest { pre: false, .. }
-                | Message::VoteReply {
-                    pre: false,
-                    granted: true,
-                    ..
-                }
+                | Message::VoteReply { pre: false, granted: true, .. }
         )
     )
 }
@@ -170,31 +152,15 @@ fn is_vote(wire: &Wire) -> bool {
 /// Explores every state within the budget. The search must see `states_min` states and `mark`.
 fn check(start: Start, budget: Budget, mark: Mark, states_min: usize) {
     let walk = Walk::run(start, budget, None).unwrap_or_else(|path| panic!("{}", path.join("\n")));
-    super::print_line(&format!(
-        "bursts from {start:?}: all {} states",
-        walk.seen.len()
-    ));
+    super::print_line(&format!("bursts from {start:?}: all {} states", walk.seen.len()));
     assert!(walk.search.table.met(mark) > 0, "never: {mark:?}");
     assert!(walk.seen.len() >= states_min, "the model has shrunk");
 }
 
-const CHANGE: Budget = Budget {
-    changes: 1,
-    elections: 1,
-    ..NOTHING
-};
-const FAULT: Budget = Budget {
-    damages: 1,
-    asks: 1,
-    elections: 1,
-    ..NOTHING
-};
+const CHANGE: Budget = Budget { changes: 1, elections: 1, ..NOTHING };
+const FAULT: Budget = Budget { damages: 1, asks: 1, elections: 1, ..NOTHING };
 const LOST_VOTE: Budget = Budget { delays: 1, ..FAULT };
-const LOSS: Budget = Budget {
-    accepts: 1,
-    asks: 3,
-    ..NOTHING
-};
+const LOSS: Budget = Budget { accepts: 1, asks: 3, ..NOTHING };
 
 #[test]
 fn every_change_survives_an_election() {
@@ -204,26 +170,13 @@ fn every_change_survives_an_election() {
 #[test]
 #[ignore = "slow: .ci/soak runs it"]
 fn every_change_survives_an_election_and_a_crash() {
-    check(
-        Start::Learner,
-        Budget {
-            crashes: 1,
-            ..CHANGE
-        },
-        Mark::LeftJoint,
-        200_000,
-    );
+    check(Start::Learner, Budget { crashes: 1, ..CHANGE }, Mark::LeftJoint, 200_000);
 }
 
 #[test]
 fn a_disk_fault_during_a_change_loses_nothing() {
     check(Start::Joint, FAULT, Mark::LogSettled, 12_000);
-    check(
-        Start::HiddenPromotion,
-        LOST_VOTE,
-        Mark::VoteSettled,
-        120_000,
-    );
+    check(Start::HiddenPromotion, LOST_VOTE, Mark::VoteSettled, 120_000);
 }
 
 #[test]
@@ -234,42 +187,28 @@ fn accepting_a_loss_keeps_what_only_a_learner_has() {
 #[test]
 #[ignore = "slow: .ci/soak runs it"]
 fn competing_changes_are_safe() {
-    let budget = Budget {
-        changes: 2,
-        ..CHANGE
-    };
+    let budget = Budget { changes: 2, ..CHANGE };
     check(Start::Learner, budget, Mark::Truncated, 800_000);
 }
 
 #[test]
 #[ignore = "slow: .ci/soak runs it"]
 fn every_change_survives_a_disk_fault() {
-    let budget = Budget {
-        changes: 1,
-        elections: 0,
-        ..FAULT
-    };
+    let budget = Budget { changes: 1, elections: 0, ..FAULT };
     check(Start::Learner, budget, Mark::VoteSettled, 50_000);
 }
 
 #[test]
 #[ignore = "slow: .ci/soak runs it"]
 fn two_elections_with_an_unsure_replica_are_safe() {
-    let budget = Budget {
-        elections: 2,
-        ..FAULT
-    };
+    let budget = Budget { elections: 2, ..FAULT };
     check(Start::Joint, budget, Mark::LeftJoint, 550_000);
 }
 
 #[test]
 #[ignore = "slow: .ci/soak runs it"]
 fn accepting_a_loss_during_a_change_keeps_a_complete_log() {
-    let budget = Budget {
-        damages: 2,
-        accepts: 1,
-        ..FAULT
-    };
+    let budget = Budget { damages: 2, accepts: 1, ..FAULT };
     check(Start::Joint, budget, Mark::LogSettled, 250_000);
 }
 
@@ -277,37 +216,16 @@ fn accepting_a_loss_during_a_change_keeps_a_complete_log() {
 fn the_searches_catch_injected_bugs() {
     let durable = "what is committed is on a quorum of disks";
     for (bug, start, budget, rule) in [
-        (
-            Bug::NonVoterAckCounted,
-            Start::Learner,
-            Budget {
-                proposals: 1,
-                ..NOTHING
-            },
-            durable,
-        ),
+        (Bug::NonVoterAckCounted, Start::Learner, Budget { proposals: 1, ..NOTHING }, durable),
         (Bug::QuorumGrowsLate, Start::Learner, CHANGE, durable),
-        (
-            Bug::JointCommitChecksOneHalf,
-            Start::Learner,
-            CHANGE,
-            durable,
-        ),
+        (Bug::JointCommitChecksOneHalf, Start::Learner, CHANGE, durable),
         (
             Bug::ReplayLeavesOneVoter,
             Start::Learner,
-            Budget {
-                crashes: 1,
-                ..CHANGE
-            },
+            Budget { crashes: 1, ..CHANGE },
             "a term has one leader",
         ),
-        (
-            Bug::UnsureSkipsLearners,
-            Start::HiddenPromotion,
-            LOST_VOTE,
-            "votes are remembered",
-        ),
+        (Bug::UnsureSkipsLearners, Start::HiddenPromotion, LOST_VOTE, "votes are remembered"),
         (
             Bug::UnsureTrustsOwnConfiguration,
             Start::HiddenPromotion,

@@ -16,14 +16,8 @@ use super::violation::Violation;
 use super::wire::{Block, NODE_COUNT, Wire, digest};
 
 /// All permutations of three nodes. Element `i` is the new position of node `i`.
-pub(crate) const ORDERS: [[usize; NODE_COUNT]; 6] = [
-    [0, 1, 2],
-    [0, 2, 1],
-    [1, 0, 2],
-    [1, 2, 0],
-    [2, 0, 1],
-    [2, 1, 0],
-];
+pub(crate) const ORDERS: [[usize; NODE_COUNT]; 6] =
+    [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 /// The id of `node` under the permutation `order`.
 pub(crate) fn name(order: &[usize; NODE_COUNT], node: NodeId) -> NodeId {
@@ -44,10 +38,7 @@ impl Shared {
             true => [digest(&node); ORDERS.len()],
             false => ORDERS.map(|order| digest(&node.renamed(|id| name(&order, id)))),
         };
-        Self {
-            node: Arc::new(node),
-            digests,
-        }
+        Self { node: Arc::new(node), digests }
     }
 
     /// The hash that identifies this node state.
@@ -122,9 +113,7 @@ impl Cluster {
     pub(crate) fn new(left: Budget, can_change: bool) -> Self {
         let ids = 1..=NODE_COUNT as u64 + u64::from(can_change);
         Self {
-            nodes: ids
-                .map(|id| Shared::new(Node::new(NodeId(id), can_change)))
-                .collect(),
+            nodes: ids.map(|id| Shared::new(Node::new(NodeId(id), can_change))).collect(),
             wires: Vec::new(),
             history: History::default(),
             left,
@@ -154,8 +143,7 @@ impl Cluster {
     }
 
     fn place(&self, wire: &Wire) -> Result<usize, usize> {
-        self.wires
-            .binary_search_by(|other| other.key().cmp(&wire.key()))
+        self.wires.binary_search_by(|other| other.key().cmp(&wire.key()))
     }
 
     /// Records that `id` leads `term`, and checks that it is the only leader and had a quorum. A
@@ -188,15 +176,11 @@ impl Cluster {
         let node = self.node(id).clone();
         let known = self.history.committed.len();
         for i in known..node.raft.commit().0 as usize {
-            let block = node
-                .log()
-                .nth(i)
-                .expect("the committed block is in the log");
+            let block = node.log().nth(i).expect("the committed block is in the log");
             self.history.committed.push((block, node.raft.term()));
             if !self.is_on_quorum(i) {
                 let index = Index(i as u64 + 1);
-                self.violation
-                    .get_or_insert(Violation::CommitNotDurable(index));
+                self.violation.get_or_insert(Violation::CommitNotDurable(index));
             }
         }
     }
@@ -222,12 +206,7 @@ impl Cluster {
 
     /// Whether some member's disk still has every committed block.
     pub(crate) fn has_complete_member(&self) -> bool {
-        let committed: Vec<_> = self
-            .history
-            .committed
-            .iter()
-            .map(|(block, _)| *block)
-            .collect();
+        let committed: Vec<_> = self.history.committed.iter().map(|(block, _)| *block).collect();
         self.committed_configuration()
             .members()
             .iter()
@@ -241,13 +220,8 @@ impl Cluster {
         let leads = |node: &&Shared| node.raft.is_leader();
         let mut terms: Vec<_> = self.nodes.iter().filter(leads).collect();
         terms.sort_unstable_by_key(|node| node.raft.term());
-        terms
-            .windows(2)
-            .all(|pair| pair[0].raft.term() != pair[1].raft.term())
-            && !matches!(
-                self.violation,
-                Some(Violation::TwoLeaders(_) | Violation::NoQuorum(_))
-            )
+        terms.windows(2).all(|pair| pair[0].raft.term() != pair[1].raft.term())
+            && !matches!(self.violation, Some(Violation::TwoLeaders(_) | Violation::NoQuorum(_)))
     }
 
     /// Log Matching: two logs, in memory or on disk, with the same term at an index are equal up to there.
@@ -306,10 +280,8 @@ impl Cluster {
                 || node.disk.doubt.vote
                 || is_barred
         };
-        let is_reported = matches!(
-            self.violation,
-            Some(Violation::TwoVotes | Violation::VoteNotDurable)
-        );
+        let is_reported =
+            matches!(self.violation, Some(Violation::TwoVotes | Violation::VoteNotDurable));
         self.nodes.iter().all(kept) && !is_reported
     }
 
@@ -341,15 +313,11 @@ impl Cluster {
     fn order_key(&self, order: usize) -> OrderKey {
         let name = |id| name(&ORDERS[order], id);
         let wires = self.wires.iter();
-        let mut keys: Vec<_> = wires
-            .map(|wire| (name(wire.from), name(wire.to), wire.digest))
-            .collect();
+        let mut keys: Vec<_> =
+            wires.map(|wire| (name(wire.from), name(wire.to), wire.digest)).collect();
         keys.sort_unstable();
         let leaders = self.history.leaders.iter();
-        OrderKey {
-            wires: keys,
-            leaders: leaders.map(|(term, id)| (*term, name(*id))).collect(),
-        }
+        OrderKey { wires: keys, leaders: leaders.map(|(term, id)| (*term, name(*id))).collect() }
     }
 
     /// This state with its node ids permuted by `ORDERS[order]`. `rename` permutes the ids inside one node.
@@ -372,13 +340,7 @@ impl Cluster {
         for (_, leader) in &mut history.leaders {
             *leader = name(*leader);
         }
-        Self {
-            nodes,
-            wires,
-            history,
-            left: self.left,
-            violation: self.violation.clone(),
-        }
+        Self { nodes, wires, history, left: self.left, violation: self.violation.clone() }
     }
 }
 

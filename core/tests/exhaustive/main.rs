@@ -72,10 +72,7 @@ fn no_state_further_out_breaks_a_rule() {
 /// `states_min` detects a model that has shrunk by accident.
 fn search_all(step_count: usize, states_min: usize) -> Option<Sum> {
     let only = env::var("RINGWOOD_CASE").ok();
-    let is_selected = |case: &&Case| {
-        only.as_deref()
-            .is_none_or(|name| case.name.starts_with(name))
-    };
+    let is_selected = |case: &&Case| only.as_deref().is_none_or(|name| case.name.starts_with(name));
     let mut sum = Sum::default();
     let begun = Instant::now();
     for case in CASES.iter().filter(is_selected) {
@@ -127,10 +124,7 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
                 let action = action.map_or("the end".into(), |action| format!("{action:?}"));
                 print_line(&format!("{state:?}{action}"));
             }
-            panic!(
-                "{}: broken after {length} steps: {}",
-                case.name, property.name
-            );
+            panic!("{}: broken after {length} steps: {}", case.name, property.name);
         }
         sum.reached.insert(property.name);
     }
@@ -143,11 +137,7 @@ fn search(case: &Case, step_count: usize, sum: &mut Sum) {
         checker.model().table.node_count(),
         begun.elapsed().as_secs_f64(),
     ));
-    assert!(
-        !is_whole || state_count >= case.states_min,
-        "{}: the model has shrunk",
-        case.name
-    );
+    assert!(!is_whole || state_count >= case.states_min, "{}: the model has shrunk", case.name);
     let met = |mark: &Mark| checker.model().table.met(*mark) > 0;
     sum.met.extend(MARKS.into_iter().filter(met));
     sum.state_count += state_count;

@@ -21,11 +21,7 @@ use super::wire::{Block, Body, NODE_COUNT};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Input {
     /// A message arrives. `room`, if set, limits how many of its blocks the node can store.
-    Receive {
-        from: NodeId,
-        body: Arc<Body>,
-        room: Option<usize>,
-    },
+    Receive { from: NodeId, body: Arc<Body>, room: Option<usize> },
     /// The oldest write batch in flight becomes durable.
     Store,
     /// The election timer fires.
@@ -90,10 +86,7 @@ pub(crate) struct Did {
 impl Node {
     /// A new node with an empty disk.
     pub(crate) fn new(id: NodeId, can_change: bool) -> Self {
-        let disk = Disk {
-            can_change,
-            ..Disk::default()
-        };
+        let disk = Disk { can_change, ..Disk::default() };
         let mut node = Self {
             me: id,
             raft: raft(id, &disk),
@@ -153,19 +146,13 @@ impl Node {
     pub(crate) fn log(&self) -> impl ExactSizeIterator<Item = Block> {
         let tail = self.raft.tail();
         (1..tail.last_index().0 as usize + 1).map(|index| {
-            Block::of(
-                tail.entry(Index(index as u64))
-                    .expect("no block was compacted"),
-            )
+            Block::of(tail.entry(Index(index as u64)).expect("no block was compacted"))
         })
     }
 
     /// A copy with the node ids permuted by `name`.
     pub(crate) fn renamed(&self, name: impl Fn(NodeId) -> NodeId + Copy) -> Self {
-        let hard = |hard: HardState| HardState {
-            vote: hard.vote.map(name),
-            ..hard
-        };
+        let hard = |hard: HardState| HardState { vote: hard.vote.map(name), ..hard };
         let item = |item: &Item| match *item {
             Item::Hard(state) => Item::Hard(hard(state)),
             other @ (Item::Block(..) | Item::Doubt(_)) => other,
@@ -175,14 +162,9 @@ impl Node {
         Self {
             me: name(self.me),
             raft: self.raft.renamed(name),
-            disk: Disk {
-                hard: hard(self.disk.hard),
-                ..self.disk.clone()
-            },
+            disk: Disk { hard: hard(self.disk.hard), ..self.disk.clone() },
             runs: runs.map(|run| run.iter().map(item).collect()).collect(),
-            held: held
-                .map(|(lsn, to, message)| (*lsn, name(*to), message.clone()))
-                .collect(),
+            held: held.map(|(lsn, to, message)| (*lsn, name(*to), message.clone())).collect(),
             promised: hard(self.promised),
             promised_before: hard(self.promised_before),
             had: self.had.clone(),
@@ -237,15 +219,7 @@ pub(super) fn raft(id: NodeId, disk: &Disk) -> Raft {
             };
             Raft::open(NOW, &config, stored)
         }
-        true => Raft::doubting(
-            NOW,
-            config,
-            hard,
-            tail,
-            commit,
-            disk.doubt,
-            disk.start_count,
-        ),
+        true => Raft::doubting(NOW, config, hard, tail, commit, disk.doubt, disk.start_count),
         false => Raft::new(NOW, config, hard, tail, commit),
     };
     let mut out = Outbox::default();
@@ -256,8 +230,6 @@ pub(super) fn raft(id: NodeId, disk: &Disk) -> Raft {
 
 /// The last configuration in a log.
 pub(crate) fn configuration_in(log: impl Iterator<Item = Block>) -> Configuration {
-    let found = log
-        .filter_map(|block| payload::decode(block.record_count))
-        .last();
+    let found = log.filter_map(|block| payload::decode(block.record_count)).last();
     found.unwrap_or_else(|| payload::founding(&[1, 2, 3].map(NodeId)).configuration)
 }

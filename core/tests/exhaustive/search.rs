@@ -81,12 +81,7 @@ impl Search {
             Action::AcceptLoss => {
                 next.left.accepts -= 1;
                 for id in state.committed_configuration().members() {
-                    self.step(
-                        &mut next,
-                        *id,
-                        &Input::AcceptLoss,
-                        digest(&Input::AcceptLoss),
-                    );
+                    self.step(&mut next, *id, &Input::AcceptLoss, digest(&Input::AcceptLoss));
                 }
             }
             Action::At(id, input) => {
@@ -117,11 +112,7 @@ impl Search {
 
     fn deliver(&self, next: &mut Cluster, wire: &Wire, room: Option<usize>) -> Option<()> {
         next.take(wire);
-        let input = Input::Receive {
-            from: wire.from,
-            body: wire.body.clone(),
-            room,
-        };
+        let input = Input::Receive { from: wire.from, body: wire.body.clone(), room };
         let digest = digest(&(wire.from, wire.digest, room));
         self.step(next, wire.to, &input, digest)
     }
@@ -148,9 +139,8 @@ impl Search {
         }
         match state.canonical_order() {
             0 => state,
-            order => state.reordered(order, |node, order, digest| {
-                self.table.renamed(node, order, digest)
-            }),
+            order => state
+                .reordered(order, |node, order, digest| self.table.renamed(node, order, digest)),
         }
     }
 
@@ -184,9 +174,7 @@ impl Search {
                 }
             }
             if left.transfers > 0 {
-                let others = (1..=NODE_COUNT as u64)
-                    .map(NodeId)
-                    .filter(|id| *id != node.me);
+                let others = (1..=NODE_COUNT as u64).map(NodeId).filter(|id| *id != node.me);
                 others.for_each(|to| add(Input::Transfer { to }));
             }
         } else {
@@ -215,11 +203,7 @@ impl Model for Search {
     type Action = Action;
 
     fn init_states(&self) -> Vec<Cluster> {
-        self.starts
-            .iter()
-            .cloned()
-            .map(|start| self.merged(start))
-            .collect()
+        self.starts.iter().cloned().map(|start| self.merged(start)).collect()
     }
 
     fn actions(&self, state: &Cluster, actions: &mut Vec<Action>) {
@@ -265,13 +249,7 @@ impl Model for Search {
     }
 
     fn within_boundary(&self, state: &Cluster) -> bool {
-        let Bounds {
-            term_max,
-            last_max,
-            wires_max,
-            runs_max,
-            ..
-        } = self.bounds;
+        let Bounds { term_max, last_max, wires_max, runs_max, .. } = self.bounds;
         state.violation.is_some()
             || state.wires.len() <= wires_max
                 && state.nodes.iter().all(|node| {
@@ -293,13 +271,10 @@ impl Model for Search {
             Property::always("all commit one history", |_, state: &Cluster| {
                 state.has_one_history()
             }),
-            Property::always(
-                "what is committed is on a quorum of disks",
-                |_, state: &Cluster| state.has_durable_history(),
-            ),
-            Property::always("votes are remembered", |_, state: &Cluster| {
-                state.remembers_votes()
+            Property::always("what is committed is on a quorum of disks", |_, state: &Cluster| {
+                state.has_durable_history()
             }),
+            Property::always("votes are remembered", |_, state: &Cluster| state.remembers_votes()),
             Property::always(
                 "blocks are durable before they are acknowledged",
                 |_, state: &Cluster| state.violation != Some(Violation::AckNotDurable),
@@ -311,24 +286,15 @@ impl Model for Search {
             Property::always("no assertion fails", |_, state: &Cluster| {
                 !matches!(state.violation, Some(Violation::Invariant(_)))
             }),
-            Property::always(
-                "no replica sees a protocol violation",
-                |_, state: &Cluster| !matches!(state.violation, Some(Violation::Fault(_))),
-            ),
+            Property::always("no replica sees a protocol violation", |_, state: &Cluster| {
+                !matches!(state.violation, Some(Violation::Fault(_)))
+            }),
             Property::sometimes("a leader is elected", |_, state: &Cluster| {
                 state.nodes.iter().any(|node| node.raft.is_leader())
             }),
-            Property::sometimes(
-                "two nodes lead, in different terms",
-                |_, state: &Cluster| {
-                    state
-                        .nodes
-                        .iter()
-                        .filter(|node| node.raft.is_leader())
-                        .count()
-                        == 2
-                },
-            ),
+            Property::sometimes("two nodes lead, in different terms", |_, state: &Cluster| {
+                state.nodes.iter().filter(|node| node.raft.is_leader()).count() == 2
+            }),
             Property::sometimes("blocks of two terms are committed", |_, state: &Cluster| {
                 let committed = &state.history.committed;
                 committed.first().map(|(block, _)| block.term)
@@ -337,11 +303,7 @@ impl Model for Search {
             Property::sometimes(
                 "a term's block is committed in a later term",
                 |_, state: &Cluster| {
-                    state
-                        .history
-                        .committed
-                        .iter()
-                        .any(|(block, term)| block.term < *term)
+                    state.history.committed.iter().any(|(block, term)| block.term < *term)
                 },
             ),
         ]

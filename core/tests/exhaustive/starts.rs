@@ -43,10 +43,7 @@ impl Start {
             ..Budget::default()
         };
         let can_change = !matches!(self, Self::Fresh | Self::Led | Self::Parted | Self::Figure8);
-        let mut script = Script {
-            search,
-            state: Cluster::new(plenty, can_change),
-        };
+        let mut script = Script { search, state: Cluster::new(plenty, can_change) };
         match self {
             Self::Fresh => {}
             Self::Led => script.lead(),
@@ -92,10 +89,7 @@ impl Start {
                 script.hear(&[2, 3], |_| false);
             }
         }
-        assert!(
-            script.state.violation.is_none(),
-            "the start state violates a property"
-        );
+        assert!(script.state.violation.is_none(), "the start state violates a property");
         script.state.left = left;
         script.state
     }
@@ -129,9 +123,7 @@ impl Script<'_> {
             let Some(wire) = next.filter(|_| !is_done(&self.state)).cloned() else {
                 break;
             };
-            let followed = self
-                .search
-                .follow(&self.state, &Action::Deliver(wire.clone()));
+            let followed = self.search.follow(&self.state, &Action::Deliver(wire.clone()));
             match followed {
                 Some(next) => self.state = next,
                 None => self.state.take(&wire),
@@ -173,9 +165,7 @@ impl Script<'_> {
             }
         }
         self.at(id, Input::Election);
-        self.hear(&[id, voter], |state| {
-            state.node(NodeId(id)).raft.is_leader()
-        });
+        self.hear(&[id, voter], |state| state.node(NodeId(id)).raft.is_leader());
         assert!(self.state.node(NodeId(id)).raft.is_leader(), "elected");
     }
 }

@@ -13,11 +13,7 @@ use super::wire::digest;
 /// Bounds small enough to explore without symmetry reduction.
 const BOUNDS: Bounds = Bounds {
     wires_max: 2,
-    budget: Budget {
-        elections: 2,
-        crashes: 1,
-        ..NOTHING
-    },
+    budget: Budget { elections: 2, crashes: 1, ..NOTHING },
     ..CASES[0].bounds
 };
 
@@ -50,10 +46,7 @@ fn merging_names_loses_no_state() {
     assert_eq!(named.len(), merged_count);
     assert_eq!(named, merged);
     // Nearly every state has six distinct permutations.
-    assert!(
-        named_count > 5 * merged_count,
-        "{named_count} {merged_count}"
-    );
+    assert!(named_count > 5 * merged_count, "{named_count} {merged_count}");
 }
 
 #[test]

@@ -72,13 +72,7 @@ impl Table {
         input_digest: u64,
     ) -> Option<Arc<Step>> {
         let key = (node.digest(), input_digest);
-        let known = self
-            .part(key.0 ^ key.1)
-            .lock()
-            .expect("valid")
-            .steps
-            .get(&key)
-            .cloned();
+        let known = self.part(key.0 ^ key.1).lock().expect("valid").steps.get(&key).cloned();
         if let Some(step) = known {
             return step;
         }
@@ -103,19 +97,10 @@ impl Table {
 
     /// `node` with its ids permuted by `ORDERS[order]`. `digest` is the result's hash, used as the cache key.
     pub(crate) fn renamed(&self, node: &Shared, order: usize, digest: u64) -> Shared {
-        let known = self
-            .part(digest)
-            .lock()
-            .expect("valid")
-            .nodes
-            .get(&digest)
-            .cloned();
+        let known = self.part(digest).lock().expect("valid").nodes.get(&digest).cloned();
         let renamed = known
             .unwrap_or_else(|| self.share(node.renamed(|id: NodeId| name(&ORDERS[order], id))));
-        assert!(
-            renamed.digest() == digest,
-            "renaming the nodes changed more than their ids"
-        );
+        assert!(renamed.digest() == digest, "renaming the nodes changed more than their ids");
         renamed
     }
 

@@ -39,13 +39,7 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn new(node: Node, host: Host) -> Self {
-        Self {
-            node,
-            open: Vec::new(),
-            did: Did::default(),
-            host,
-            beat_now: false,
-        }
+        Self { node, open: Vec::new(), did: Did::default(), host, beat_now: false }
     }
 
     pub(super) fn play(&mut self, input: &Input) {
@@ -115,10 +109,7 @@ impl Turn {
     }
 
     fn call<R>(&mut self, act: impl FnOnce(&mut Raft, &mut Outbox) -> R) -> R {
-        let mut out = Outbox {
-            lsn: self.open_lsn(),
-            list: Vec::new(),
-        };
+        let mut out = Outbox { lsn: self.open_lsn(), list: Vec::new() };
         let before = Seen::of(&self.node.raft);
         let result = act(&mut self.node.raft, &mut out);
         check(&before, &self.node.raft);
@@ -139,15 +130,7 @@ impl Turn {
                 }
                 After::Now => self.send(to, self.body(message)),
             },
-            Output::Replicate {
-                to,
-                term,
-                prev_index,
-                prev_term,
-                first,
-                last,
-                commit,
-            } => {
+            Output::Replicate { to, term, prev_index, prev_term, first, last, commit } => {
                 if first > last {
                     self.did.marks.push(Mark::Reminded);
                 }
@@ -155,12 +138,7 @@ impl Turn {
                 let block = |index| Block::of(tail.entry(Index(index)).expect("in memory"));
                 let blocks = (first.0..=last.0).map(block).collect();
                 let prev = (prev_index, prev_term);
-                let body = Body::Append {
-                    term,
-                    prev,
-                    commit,
-                    blocks,
-                };
+                let body = Body::Append { term, prev, commit, blocks };
                 self.send(to, body);
             }
             Output::CatchUp { .. } => panic!("no block was compacted"),
@@ -180,9 +158,7 @@ impl Turn {
             Output::ReadReady { id: known, index } => {
                 self.did.marks.push(Mark::ReadServed);
                 if index < Index(known) {
-                    self.did
-                        .violation
-                        .get_or_insert(Violation::StaleRead(index));
+                    self.did.violation.get_or_insert(Violation::StaleRead(index));
                 }
             }
             Output::ReadFailed { .. } => self.did.marks.push(Mark::ReadFailed),
@@ -207,10 +183,8 @@ impl Turn {
     }
 
     fn propose_configuration(&mut self, configuration: Configuration) {
-        let block = Block {
-            term: self.node.raft.term(),
-            record_count: payload::encode(&configuration),
-        };
+        let block =
+            Block { term: self.node.raft.term(), record_count: payload::encode(&configuration) };
         let entry = block.entry(self.open_lsn(), self.node.raft.tail().next_offset());
         let index = self.call(|raft, out| raft.propose_configuration(entry, configuration, out));
         self.open.push(Item::Block(index, block));
@@ -218,10 +192,7 @@ impl Turn {
 
     fn propose(&mut self, has_record: bool) {
         let (term, lsn) = (self.node.raft.term(), self.open_lsn());
-        let block = Block {
-            term,
-            record_count: u32::from(has_record),
-        };
+        let block = Block { term, record_count: u32::from(has_record) };
         let entry = block.entry(lsn, self.node.raft.tail().next_offset());
         let before = Seen::of(&self.node.raft);
         let index = self.node.raft.propose(entry);
@@ -241,17 +212,10 @@ impl Turn {
                 self.send(from, Body::BeatAck(ack));
             }
             Body::BeatAck(ack) => self.call(|raft, out| raft.on_beat_ack(NOW, from, ack, out)),
-            Body::Append {
-                term,
-                prev,
-                commit,
-                blocks,
-            } => {
+            Body::Append { term, prev, commit, blocks } => {
                 let index_of = |i: usize| Index(prev.0.0 + 1 + i as u64);
-                let id = |(i, block): (usize, &Block)| BlockId {
-                    index: index_of(i),
-                    term: block.term,
-                };
+                let id =
+                    |(i, block): (usize, &Block)| BlockId { index: index_of(i), term: block.term };
                 let ids: Vec<_> = blocks.iter().enumerate().map(id).collect();
                 let request = AppendRequest {
                     term: *term,
@@ -311,10 +275,7 @@ impl Turn {
         let run = self.node.runs.remove(0);
         run.into_iter().for_each(|item| self.node.disk.take(item));
         // LSNs count from the batch just stored, which is 1, until `lower_places` renumbers them.
-        let mut out = Outbox {
-            lsn: Lsn(self.node.runs.len() as u64 + 2),
-            list: Vec::new(),
-        };
+        let mut out = Outbox { lsn: Lsn(self.node.runs.len() as u64 + 2), list: Vec::new() };
         let before = Seen::of(&self.node.raft);
         self.node.raft.stored(NOW, Lsn(2), &mut out);
         self.node.raft.lower_places(1);
@@ -326,11 +287,7 @@ impl Turn {
             assert!(
                 !matches!(
                     output,
-                    Output::Persist(_)
-                        | Output::Send {
-                            after: After::Stored(_),
-                            ..
-                        }
+                    Output::Persist(_) | Output::Send { after: After::Stored(_), .. }
                 ),
                 "a completed write causes no further write"
             );
@@ -400,24 +357,14 @@ impl Turn {
 
     /// Checks that the term, vote or blocks that a message vouches for are durable when it is sent.
     fn broken_by(&mut self, to: NodeId, body: &Body) -> Option<Violation> {
-        let Node {
-            me,
-            raft,
-            disk,
-            promised,
-            promised_before,
-            ..
-        } = &mut self.node;
+        let Node { me, raft, disk, promised, promised_before, .. } = &mut self.node;
         let me = *me;
         let has_durably = |index: Index| {
             let entry = raft.tail().entry(index).map(Block::of);
             index == Index(0) || disk.log.get(index.0 as usize - 1).copied() == entry
         };
         let mut promise = |term: Term, candidate: NodeId| {
-            let vote = HardState {
-                term,
-                vote: Some(candidate),
-            };
+            let vote = HardState { term, vote: Some(candidate) };
             let kept = disk.hard.term > term || disk.hard == vote;
             let first = promised.term < term || *promised == vote;
             if promised.term <= term {
@@ -428,47 +375,23 @@ impl Turn {
                 };
                 *promised = vote;
             }
-            let broken = if first {
-                Violation::VoteNotDurable
-            } else {
-                Violation::TwoVotes
-            };
+            let broken = if first { Violation::VoteNotDurable } else { Violation::TwoVotes };
             (!kept || !first).then_some(broken)
         };
         match *body {
-            Body::Message(Message::VoteReply {
-                pre,
-                granted: false,
-                ..
-            }) => {
-                let mark = if pre {
-                    Mark::PreVoteRefused
-                } else {
-                    Mark::VoteRefused
-                };
+            Body::Message(Message::VoteReply { pre, granted: false, .. }) => {
+                let mark = if pre { Mark::PreVoteRefused } else { Mark::VoteRefused };
                 self.did.marks.push(mark);
                 None
             }
-            Body::Message(Message::VoteReply {
-                pre: false, term, ..
-            }) => promise(term, to),
-            Body::Message(Message::VoteRequest {
-                pre: false,
-                term,
-                transfer,
-                ..
-            }) => {
+            Body::Message(Message::VoteReply { pre: false, term, .. }) => promise(term, to),
+            Body::Message(Message::VoteRequest { pre: false, term, transfer, .. }) => {
                 if transfer {
                     self.did.marks.push(Mark::Handed);
                 }
                 promise(term, me)
             }
-            Body::Message(Message::AppendAck {
-                term,
-                matched,
-                index,
-                ..
-            }) => {
+            Body::Message(Message::AppendAck { term, matched, index, .. }) => {
                 if !matched {
                     self.did.marks.push(Mark::Refused);
                 }
@@ -483,10 +406,7 @@ impl Turn {
                 (!kept).then_some(Violation::AckNotDurable)
             }
             Body::Append { term, .. } => {
-                let vote = HardState {
-                    term,
-                    vote: Some(me),
-                };
+                let vote = HardState { term, vote: Some(me) };
                 (disk.hard != vote).then_some(Violation::VoteNotDurable)
             }
             Body::Message(_) | Body::Report(..) | Body::Beat(_) => None,

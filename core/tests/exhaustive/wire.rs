@@ -24,10 +24,7 @@ pub(crate) struct Block {
 
 impl Block {
     pub(crate) fn of(entry: &Entry) -> Self {
-        Self {
-            term: entry.term,
-            record_count: entry.record_count,
-        }
+        Self { term: entry.term, record_count: entry.record_count }
     }
 
     /// The block's header. A client's block fills a whole probe, so that a follower can receive
@@ -47,17 +44,9 @@ impl Block {
 impl fmt::Debug for Block {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(configuration) = super::payload::decode(self.record_count) {
-            let ids = |nodes: &[NodeId]| {
-                nodes
-                    .iter()
-                    .map(|node| node.0.to_string())
-                    .collect::<String>()
-            };
-            let sets = [
-                configuration.voters(),
-                configuration.outgoing(),
-                configuration.members(),
-            ];
+            let ids =
+                |nodes: &[NodeId]| nodes.iter().map(|node| node.0.to_string()).collect::<String>();
+            let sets = [configuration.voters(), configuration.outgoing(), configuration.members()];
             return write!(f, "{}({})", self.term, sets.map(ids).join("/"));
         }
         let mark = if self.record_count == 1 { "r" } else { "" };
@@ -70,12 +59,7 @@ impl fmt::Debug for Block {
 pub(crate) enum Body {
     Message(Message),
     Report(Report, Box<ConfigurationReport>),
-    Append {
-        term: Term,
-        prev: (Index, Term),
-        commit: Index,
-        blocks: Vec<Block>,
-    },
+    Append { term: Term, prev: (Index, Term), commit: Index, blocks: Vec<Block> },
     Beat(Beat),
     BeatAck(BeatAck),
 }
@@ -93,12 +77,7 @@ pub(crate) struct Wire {
 impl Wire {
     pub(crate) fn new(from: NodeId, to: NodeId, body: Body) -> Self {
         let digest = digest(&body);
-        Self {
-            from,
-            to,
-            body: Arc::new(body),
-            digest,
-        }
+        Self { from, to, body: Arc::new(body), digest }
     }
 
     /// The key by which messages are sorted and compared.
@@ -112,28 +91,15 @@ impl fmt::Debug for Wire {
         write!(f, "{}->{} ", self.from, self.to)?;
         match &*self.body {
             Body::Message(Message::StateReport(report)) | Body::Report(report, _) => {
-                let kind = if report.is_reply {
-                    "reports"
-                } else {
-                    "requests a report, and is"
-                };
+                let kind = if report.is_reply { "reports" } else { "requests a report, and is" };
                 let (term, index, last) = (report.term, report.last_index, report.last_term);
                 let (doubt, commit) = (report.doubt, report.commit);
-                write!(
-                    f,
-                    "{kind} in {term} at {index}@{last}, commit {commit}, {doubt:?}"
-                )
+                write!(f, "{kind} in {term} at {index}@{last}, commit {commit}, {doubt:?}")
             }
             Body::Message(message) => f.write_str(&super::text::message_text(message)),
-            Body::Append {
-                term,
-                prev: (index, prev_term),
-                commit,
-                blocks,
-            } => write!(
-                f,
-                "blocks in {term} after {index}@{prev_term}: {blocks:?}, commit {commit}"
-            ),
+            Body::Append { term, prev: (index, prev_term), commit, blocks } => {
+                write!(f, "blocks in {term} after {index}@{prev_term}: {blocks:?}, commit {commit}")
+            }
             Body::Beat(beat) => write!(f, "heartbeat in {}, commit {}", beat.term, beat.commit),
             Body::BeatAck(ack) => write!(f, "heartbeat ack in {}: has {}", ack.term, ack.durable),
         }

@@ -23,8 +23,7 @@ fn voters() -> [Voter; 1] {
 fn after(changes: &[Change]) -> Catalog {
     let mut it = Catalog::founding(Topology::fixed(&voters(), &[], &Placement::SINGLE));
     it.enable();
-    it.apply(it.entry(1, TIME, it.found(it.topology())))
-        .unwrap();
+    it.apply(it.entry(1, TIME, it.found(it.topology()))).unwrap();
     for (id, change) in (2..).zip(changes) {
         let action = it.plan(change, &Health::default()).unwrap().1.unwrap();
         it.apply(it.entry(id, TIME, action)).unwrap();
@@ -74,10 +73,7 @@ fn a_grant_covers_the_same_topics_on_every_port_or_warns() {
 #[test]
 fn revoking_topics_takes_both_grants_and_revoking_logs_narrows_them() {
     for (named, left) in [(topics("t"), vec![]), (logs("t"), vec![topics("t")])] {
-        let revoke = Change::Revoke {
-            user: "u".into(),
-            grants: vec![named],
-        };
+        let revoke = Change::Revoke { user: "u".into(), grants: vec![named] };
         let catalog = after(&[grant(&[logs("t"), topics("t")]), revoke]);
         assert_eq!(catalog.policy().users_seen_by(&user())[0].grants, left);
     }
@@ -112,19 +108,10 @@ fn one_mechanism_replaces_a_password_that_was_set_for_both() {
             is_delegated: false,
         }])
     };
-    let both = Change::SetPassword {
-        user: "u".into(),
-        verifiers: ["a", "b"].map(verifier).into(),
-    };
+    let both = Change::SetPassword { user: "u".into(), verifiers: ["a", "b"].map(verifier).into() };
     let changes = [both, set("a"), set("b")];
-    let has = |count| {
-        ["a", "b"].map(|it| {
-            after(&changes[..count])
-                .policy()
-                .verifier("u", it)
-                .is_some()
-        })
-    };
+    let has =
+        |count| ["a", "b"].map(|it| after(&changes[..count]).policy().verifier("u", it).is_some());
     assert_eq!([2, 3].map(has), [[true, false], [true, true]]);
 }
 
@@ -133,14 +120,8 @@ fn a_revoked_certificate_survives_a_recovery_and_a_restore() {
     let id = CertificateId(u128::MAX - 1);
     let mut catalog = after(&[Change::Access(vec![AccessChange::RevokeCertificate(id)])]);
     catalog.recover(TIME, NodeId(1), &[]).unwrap();
-    let restored = catalog.restored(
-        &voters(),
-        1,
-        &<_>::default(),
-        &BTreeMap::new(),
-        TIME,
-        String::new(),
-    );
+    let restored =
+        catalog.restored(&voters(), 1, &<_>::default(), &BTreeMap::new(), TIME, String::new());
     assert!(restored.policy().is_revoked(id));
 }
 

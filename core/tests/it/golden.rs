@@ -13,9 +13,6 @@ pub(crate) fn golden(name: &str, actual: &str) -> String {
         std::fs::write(&path, actual).expect("the golden file is writable");
     }
     let golden = std::fs::read_to_string(&path).expect("every format has a golden file");
-    assert!(
-        golden == actual,
-        "{name} has changed (RINGWOOD_REWRITE=1 updates it):\n{actual}"
-    );
+    assert!(golden == actual, "{name} has changed (RINGWOOD_REWRITE=1 updates it):\n{actual}");
     golden
 }

@@ -48,12 +48,7 @@ fn play(cases: &[Case], every: usize) {
     );
     assert!(slowest <= TIMEOUT_COUNT_MAX as f64 + 1.0, "{slowest}");
     assert!(live_count > 0 && live_count < count, "both kinds are met");
-    assert!(
-        failures.is_empty(),
-        "{} fail:\n{}",
-        failures.len(),
-        failures.join("\n")
-    );
+    assert!(failures.is_empty(), "{} fail:\n{}", failures.len(), failures.join("\n"));
 }
 
 #[test]

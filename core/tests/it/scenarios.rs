@@ -25,17 +25,10 @@ fn compare(path: &Path, is: &str) -> Option<String> {
         std::fs::write(path, is).expect("the file can be written");
         return None;
     }
-    let same = was
-        .lines()
-        .zip(is.lines())
-        .take_while(|(was, is)| was == is);
+    let same = was.lines().zip(is.lines()).take_while(|(was, is)| was == is);
     let at = same.count();
     let (was, is) = (was.lines().nth(at), is.lines().nth(at));
-    Some(format!(
-        "{}:{}\n  was {was:?}\n  is  {is:?}",
-        path.display(),
-        at + 1
-    ))
+    Some(format!("{}:{}\n  was {was:?}\n  is  {is:?}", path.display(), at + 1))
 }
 
 fn read(scenario: &Scenario) -> (PathBuf, String) {
@@ -64,11 +57,7 @@ fn scenarios_match_their_transcripts() {
             }
         }
     }
-    assert!(
-        changed.is_empty(),
-        "told otherwise:\n{}",
-        changed.join("\n")
-    );
+    assert!(changed.is_empty(), "told otherwise:\n{}", changed.join("\n"));
 }
 
 #[test]
@@ -85,11 +74,7 @@ fn the_bully_algorithm_elects_two_leaders_and_loses_acknowledged_records() {
         count += 1;
     }
     assert!(count >= 3, "the foil is told of");
-    assert!(
-        changed.is_empty(),
-        "told otherwise:\n{}",
-        changed.join("\n")
-    );
+    assert!(changed.is_empty(), "told otherwise:\n{}", changed.join("\n"));
 }
 
 #[test]
@@ -100,11 +85,7 @@ fn every_script_is_in_the_list() {
     ] {
         for entry in std::fs::read_dir(folder).expect("the scripts are there") {
             let path = entry.expect("a file").path();
-            let name = path
-                .file_stem()
-                .expect("a name")
-                .to_string_lossy()
-                .into_owned();
+            let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
             let found = Scenario::find(&name).is_some_and(is_listed);
             assert!(path.is_dir() || found, "{path:?} is in no list");
         }

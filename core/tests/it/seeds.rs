@@ -48,11 +48,7 @@ fn is_whole() -> bool {
 
 /// The simulation options for `seed`.
 fn swarm(seed: u64) -> Swarm {
-    if is_whole() {
-        Swarm::whole(seed)
-    } else {
-        Swarm::new(seed)
-    }
+    if is_whole() { Swarm::whole(seed) } else { Swarm::new(seed) }
 }
 
 /// Runs one seed. On failure, prints the violation, the seed and its options.
@@ -135,27 +131,11 @@ fn seeds_hold() {
     }
     let first = number("SIM_FIRST").unwrap_or(1);
     let count = number("SIM_COUNT").unwrap_or(SEED_COUNT);
-    let Played {
-        marks,
-        failures,
-        event_count,
-        heal_max,
-    } = play_all(first..first + count);
+    let Played { marks, failures, event_count, heal_max } = play_all(first..first + count);
     let heal_max = heal_max / 1_000_000;
     println!("{count} seeds, {event_count} events, longest heal {heal_max} ms\n{marks}");
-    assert!(
-        failures.is_empty(),
-        "{} failed:\n{}",
-        failures.len(),
-        failures.join("\n")
-    );
-    if count
-        >= if is_whole() {
-            WHOLE_COUNT
-        } else {
-            COVERING_COUNT
-        }
-    {
+    assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
+    if count >= if is_whole() { WHOLE_COUNT } else { COVERING_COUNT } {
         for (name, count) in marks.list() {
             let is_rare = is_whole() && NEAR_MARKS.contains(&name);
             assert!(count > 0 || is_rare, "no seed had any {name}");
@@ -244,11 +224,7 @@ fn a_seed_replays_exactly() {
         // Tracing must not change the run.
         let mut record_count = 0;
         let second = sim::run(&swarm, Some(&mut |_| record_count += 1));
-        assert_eq!(
-            first,
-            second.expect("the seed passes"),
-            "seed {seed} does not replay"
-        );
+        assert_eq!(first, second.expect("the seed passes"), "seed {seed} does not replay");
         assert!(record_count > 0, "seed {seed} has an empty trace");
     });
 }
@@ -280,10 +256,7 @@ fn a_seed_replays_in_another_process() {
     child.args(["--exact", name, "--nocapture"]).env(CHILD, "1");
     let output = child.output().expect("the child starts");
     let text = String::from_utf8_lossy(&output.stdout);
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| line.starts_with("sum "))
-        .collect();
+    let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("sum ")).collect();
     let expected: Vec<&str> = sums.lines().collect();
     assert_eq!(lines, expected, "the digests differ between processes");
 }
@@ -300,9 +273,7 @@ fn a_seed_replays_in_another_build() {
     } else {
         let path = std::env::var_os("SIM_SUMS_FROM").expect("SIM_SUMS_TO or SIM_SUMS_FROM is set");
         let text = std::fs::read_to_string(path).expect("the file is readable");
-        let (kind, expected) = text
-            .split_once('\n')
-            .expect("the first line names the profile");
+        let (kind, expected) = text.split_once('\n').expect("the first line names the profile");
         assert_ne!(kind, profile, "both builds have the same profile");
         assert_eq!(sums(), expected, "the digests differ between builds");
     }

@@ -73,10 +73,7 @@ const COMPONENTS: [(&str, &str); 9] = [
     ("requests", "common replicas reader storage"),
     ("transfer", "common replicas peers reader storage"),
     ("repair", "common replicas peers reader storage transfer"),
-    (
-        "replication",
-        "common replicas peers reader storage transfer repair",
-    ),
+    ("replication", "common replicas peers reader storage transfer repair"),
 ];
 
 fn path(relative: &str) -> PathBuf {
@@ -94,9 +91,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
 fn product_code(source: &str) -> String {
     let product = source.split("\nmod tests {").next().unwrap();
     let lines = product.lines();
-    lines
-        .flat_map(|line| [line.split("//").next().unwrap(), "\n"])
-        .collect()
+    lines.flat_map(|line| [line.split("//").next().unwrap(), "\n"]).collect()
 }
 
 /// The root-level names that a file uses. The file's module is `depth` levels below the crate root.
@@ -125,11 +120,7 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
 
 /// Describes each use that does not lead to a lower layer. Test files may use anything.
 fn violations(root: &Path, layers: &[&str]) -> Vec<String> {
-    let layer = |name: &str| {
-        layers
-            .iter()
-            .position(|layer| layer.split(' ').any(|it| it == name))
-    };
+    let layer = |name: &str| layers.iter().position(|layer| layer.split(' ').any(|it| it == name));
     let mut found = Vec::new();
     for file in files(root) {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
@@ -183,11 +174,7 @@ fn only_its_own_folder_extends_a_component_of_the_listener() {
         for (name, folder) in owners {
             let is_foreign = !file.starts_with(root.join(folder));
             let extends = source.contains(&format!("impl {name} {{"));
-            assert!(
-                !(is_foreign && extends),
-                "{} extends {name}",
-                file.display()
-            );
+            assert!(!(is_foreign && extends), "{} extends {name}", file.display());
         }
     }
 }
@@ -207,10 +194,7 @@ mod tests { use crate::test_only; }";
 fn shard_components_use_only_their_dependencies() {
     for (component, allowed) in COMPONENTS {
         let files = files(&path("src/shard").join(component));
-        let source: String = files
-            .iter()
-            .map(|it| fs::read_to_string(it).unwrap())
-            .collect();
+        let source: String = files.iter().map(|it| fs::read_to_string(it).unwrap()).collect();
         assert!(!source.contains("impl Shard"), "{component} extends Shard");
         for (other, _) in COMPONENTS.iter().filter(|(other, _)| *other != component) {
             let is_used = source.contains(&format!("::{other}::"));

@@ -22,17 +22,10 @@ use super::peer::{BULK, PEER, Peers, THIRD, THIRD_BULK, THIRD_DATA, beat, heartb
 use super::wire::record;
 use super::{Disk, File, Node};
 
-pub(crate) const RING: Ring = Ring {
-    file_count: 4,
-    ..Shape::SMALL.ring
-};
+pub(crate) const RING: Ring = Ring { file_count: 4, ..Shape::SMALL.ring };
 
-pub(crate) const SHAPE: Shape = Shape {
-    ring: RING,
-    segment_write_size: 64 << 10,
-    segment_size_max: 4 << 20,
-    ..Shape::SMALL
-};
+pub(crate) const SHAPE: Shape =
+    Shape { ring: RING, segment_write_size: 64 << 10, segment_size_max: 4 << 20, ..Shape::SMALL };
 
 pub(crate) struct Bench {
     node: Node,
@@ -78,10 +71,7 @@ impl Bench {
     fn of(node: Node) -> Self {
         let mut bench = Self {
             node,
-            peers: Peers {
-                write_time: TURN,
-                ..Peers::default()
-            },
+            peers: Peers { write_time: TURN, ..Peers::default() },
             read_mode: ReadMode::Committed,
         };
         bench.restart();
@@ -165,9 +155,7 @@ impl Bench {
     /// Passes the node's frames to the peers, and queues their replies.
     fn forward(&mut self) {
         for (peer, lane, frame) in take(&mut self.outbox) {
-            self.node
-                .inbox
-                .extend(self.peers.receive(peer, lane, frame));
+            self.node.inbox.extend(self.peers.receive(peer, lane, frame));
         }
     }
 

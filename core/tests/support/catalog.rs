@@ -135,9 +135,7 @@ impl Cluster {
             nodes.all(|it| self.lagging.contains(&it) || applied.get(&it) >= Some(revision))
         });
         for (group, (_, voters)) in ready.collect::<Vec<_>>() {
-            self.alter(group, |log, epoch| {
-                (log.voters, log.epoch) = (voters, epoch)
-            });
+            self.alter(group, |log, epoch| (log.voters, log.epoch) = (voters, epoch));
         }
     }
 }

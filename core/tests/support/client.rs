@@ -105,14 +105,7 @@ impl Node {
     }
 
     pub(crate) fn send_trim(&mut self, group: u32, before: u64) -> u64 {
-        self.request(
-            |request| TrimRequest {
-                request,
-                before,
-                group,
-            },
-            &[],
-        )
+        self.request(|request| TrimRequest { request, before, group }, &[])
     }
 
     pub(crate) fn send_fetch(
@@ -123,14 +116,8 @@ impl Node {
         wait_us: u32,
     ) -> u64 {
         self.client.fetches.clear();
-        let fetch = |request| Fetch {
-            request,
-            from,
-            group,
-            size_max: 1 << 20,
-            wait_us,
-            mode: mode.code(),
-        };
+        let fetch =
+            |request| Fetch { request, from, group, size_max: 1 << 20, wait_us, mode: mode.code() };
         self.request(fetch, &[])
     }
 }

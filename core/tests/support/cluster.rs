@@ -107,9 +107,7 @@ impl Cluster {
                 self.nodes[peer].deliver();
                 Input::PeerRefused(id(node))
             } else {
-                self.nodes[peer]
-                    .inbox
-                    .retain(|(from, _)| !connections.contains(from));
+                self.nodes[peer].inbox.retain(|(from, _)| !connections.contains(from));
                 Input::PeerLost(id(node))
             };
             for input in connections.map(Input::ConnectionClosed) {
@@ -175,10 +173,7 @@ impl Cluster {
     fn turn(&mut self, node: usize) {
         if let Some(error) = self.nodes[node].clock_error {
             let right = 1_800_000_000 + self.now.0 / 1_000_000_000;
-            self.step(
-                node,
-                Input::Date(UnixSeconds(right.saturating_add_signed(error))),
-            );
+            self.step(node, Input::Date(UnixSeconds(right.saturating_add_signed(error))));
         }
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             let are_open = self.nodes[node].is_open() && self.nodes[peer].is_open();
@@ -293,9 +288,7 @@ impl Cluster {
 
     /// Waits until a node has served the records that `fill` wrote.
     pub(crate) fn assert_holds(&mut self, node: usize, group: GroupId, offsets: Range<u64>) {
-        self.assert_serves(node, group, offsets, |offset, value| {
-            value == record(offset)
-        });
+        self.assert_serves(node, group, offsets, |offset, value| value == record(offset));
     }
 
     /// Waits until a node has served these offsets, and checks each offset's value.

@@ -79,16 +79,9 @@ impl Node {
     /// Splits the pending journal writes, segment writes and deletions into pieces.
     pub(crate) fn pieces(&self) -> Vec<Piece> {
         let piece = |it: Part| {
-            Piece::Write(
-                File::Journal(it.slot as u32),
-                it.position as u64,
-                it.bytes.into(),
-            )
+            Piece::Write(File::Journal(it.slot as u32), it.position as u64, it.bytes.into())
         };
-        let mut pieces: Vec<_> = parts(self.pending_stores())
-            .into_iter()
-            .map(piece)
-            .collect();
+        let mut pieces: Vec<_> = parts(self.pending_stores()).into_iter().map(piece).collect();
         for operation in &self.pending {
             match *operation {
                 // One table has all spans, but the test does not rely on that.
@@ -96,23 +89,13 @@ impl Node {
                     let piece = |(file, position, bytes)| Piece::Write(file, position, bytes);
                     pieces.extend(self.resolve(share).into_iter().map(piece));
                 }
-                Effect::SegmentWrite {
-                    group,
-                    number,
-                    position,
-                    ref buffer,
-                    ..
-                } => {
+                Effect::SegmentWrite { group, number, position, ref buffer, .. } => {
                     let file = File::Segment(group, number);
                     let piece = |(at, bytes)| Piece::Write(file, position + at as u64, bytes);
                     pieces.extend(split(buffer).map(piece));
                 }
                 Effect::SegmentRemove { group, below } => {
-                    let numbers = self
-                        .disk
-                        .segments(group)
-                        .into_iter()
-                        .filter(|it| *it < below);
+                    let numbers = self.disk.segments(group).into_iter().filter(|it| *it < below);
                     pieces.extend(numbers.map(|it| Piece::Remove(File::Segment(group, it))));
                 }
                 _ => {}

@@ -66,10 +66,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(ring: Ring) -> Self {
         let empty = |slot| (File::Journal(slot), vec![0; ring.file_size as usize].into());
-        Self {
-            files: (0..ring.file_count).map(empty).collect(),
-            ..Self::default()
-        }
+        Self { files: (0..ring.file_count).map(empty).collect(), ..Self::default() }
     }
 
     pub(crate) fn file_mut(&mut self, file: File) -> &mut Vec<u8> {
@@ -109,8 +106,7 @@ impl Disk {
                 }
             }
         }
-        self.unreadable
-            .retain(|(of, sector)| *of != file || !sectors.contains(sector));
+        self.unreadable.retain(|(of, sector)| *of != file || !sectors.contains(sector));
         contents[range].copy_from_slice(bytes);
     }
 
@@ -143,28 +139,19 @@ impl Disk {
         }
         self.failed_read_count += 1;
         let positions = (position..position + size as u64).step_by(SECTOR_SIZE);
-        let sectors: Vec<_> = positions
-            .map(|at| self.read(file, at, SECTOR_SIZE))
-            .collect();
+        let sectors: Vec<_> = positions.map(|at| self.read(file, at, SECTOR_SIZE)).collect();
         if sectors.iter().flatten().all(Bytes::is_empty) {
             return Bytes::new();
         }
         let or_zeros =
             |sector: Result<_, _>| sector.unwrap_or(Bytes::from_static(&[0; SECTOR_SIZE]));
-        sectors
-            .into_iter()
-            .map(or_zeros)
-            .collect::<Vec<_>>()
-            .concat()
-            .into()
+        sectors.into_iter().map(or_zeros).collect::<Vec<_>>().concat().into()
     }
 
     /// Runs journal recovery, as `node` would when it starts with `Shape::SMALL`.
     pub(crate) fn recover(&self, node: usize) -> Result<Recovered, RecoveryError> {
         let (ring, node_tag) = (Shape::SMALL.ring, node_tag(node));
-        let marker = self
-            .read(File::Marker, 0, PERSIST_FILE_SIZE)
-            .unwrap_or_default();
+        let marker = self.read(File::Marker, 0, PERSIST_FILE_SIZE).unwrap_or_default();
         let (recorded, _) = PersistRecord::newest(&marker, node_tag).unwrap_or_default();
         let mut read = |slot, position, size| self.read(File::Journal(slot), position, size);
         recover_recorded(&Identity { ring, node_tag }, &recorded, &mut read)
@@ -187,51 +174,28 @@ impl Disk {
                 self.write(File::Marker, position, &sector);
                 Input::PersistStored
             }
-            Effect::SegmentWrite {
-                write,
-                group,
-                number,
-                position,
-                buffer,
-            } => {
-                let is_full = self
-                    .capacity
-                    .is_some_and(|it| self.used_size() + buffer.len() > it);
+            Effect::SegmentWrite { write, group, number, position, buffer } => {
+                let is_full = self.capacity.is_some_and(|it| self.used_size() + buffer.len() > it);
                 if let Some(shortage) = self.shortage.or(is_full.then_some(Shortage::Space)) {
                     return Some(Input::SegmentRefused(write, shortage));
                 }
                 self.write(File::Segment(group, number), position, &buffer);
                 Input::SegmentStored(write)
             }
-            Effect::SegmentMend {
-                write,
-                position,
-                buffer,
-                ..
-            } => {
+            Effect::SegmentMend { write, position, buffer, .. } => {
                 if let Some(shortage) = self.shortage.filter(|_| position > 0) {
                     return Some(Input::SegmentRefused(write, shortage));
                 }
                 self.rebuild_count += u64::from(position == 0);
                 self.replacement.truncate(position as usize);
-                assert_eq!(
-                    self.replacement.len() as u64,
-                    position,
-                    "a write leaves a gap"
-                );
+                assert_eq!(self.replacement.len() as u64, position, "a write leaves a gap");
                 self.replacement.extend_from_slice(&buffer);
                 Input::SegmentStored(write)
             }
-            Effect::SegmentReplace {
-                write,
-                group,
-                number,
-                ..
-            } => {
+            Effect::SegmentReplace { write, group, number, .. } => {
                 let file = File::Segment(group, number);
                 self.remove(file);
-                self.files
-                    .insert(file, std::mem::take(&mut self.replacement).into());
+                self.files.insert(file, std::mem::take(&mut self.replacement).into());
                 Input::SegmentStored(write)
             }
             Effect::SegmentDiscard { .. } => {
@@ -245,12 +209,7 @@ impl Disk {
                 }
                 return None;
             }
-            Effect::Load {
-                load,
-                source,
-                position,
-                size,
-            } => {
+            Effect::Load { load, source, position, size } => {
                 let bytes = self.load(source.into(), position, size);
                 match source {
                     Source::Segment { .. } => self.segment_read_size += bytes.len() as u64,

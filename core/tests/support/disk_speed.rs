@@ -27,9 +27,7 @@ fn demand(operation: &Effect) -> (usize, usize) {
 impl DiskSpeed {
     /// A disk whose segment writes and reads take this many bytes per millisecond.
     pub(crate) fn new(bytes_per_turn: usize) -> Self {
-        Self {
-            queues: [(JOURNAL_BYTES_PER_TURN, 0), (bytes_per_turn, 0)],
-        }
+        Self { queues: [(JOURNAL_BYTES_PER_TURN, 0), (bytes_per_turn, 0)] }
     }
 
     pub(super) fn run_turn(mut self, node: &mut Node) {

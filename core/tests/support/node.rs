@@ -104,10 +104,7 @@ impl Node {
             name: format!("node-{id}"),
             address: format!("node-{id}:7401"),
         };
-        let log = |group| LogName {
-            group: GroupId(group),
-            name: format!("log-{group}"),
-        };
+        let log = |group| LogName { group: GroupId(group), name: format!("log-{group}") };
         let config = Config {
             cluster: CLUSTER,
             cluster_name: "test".into(),
@@ -324,9 +321,7 @@ impl Node {
         let join = |it: Outgoing| Bytes::from([&it.head[..], &it.payload.concat()].concat());
         match effect {
             Effect::Send { to, lane, frame } => self.outbox.push((to, lane, join(frame))),
-            Effect::Reply {
-                connection, frame, ..
-            } => match connection {
+            Effect::Reply { connection, frame, .. } => match connection {
                 CLIENT => {
                     if let Some(held) = &mut self.held_slices {
                         held.extend(frame.payload.iter().cloned());
@@ -334,11 +329,7 @@ impl Node {
                     self.client.receive(join(frame))
                 }
                 _ if self.closed.contains(&connection) => {}
-                _ => self
-                    .replies
-                    .entry(connection)
-                    .or_default()
-                    .push(join(frame)),
+                _ => self.replies.entry(connection).or_default().push(join(frame)),
             },
             Effect::Close(connection) => self.closed.push(connection),
             Effect::Notice(text) => self.notices.push(text),

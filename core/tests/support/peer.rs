@@ -102,21 +102,11 @@ pub(crate) fn hello(node: u64, lane: Lane) -> Hello {
 }
 
 pub(crate) fn beat(group: u32, term: u64, commit: u64) -> Beat {
-    Beat {
-        term,
-        commit,
-        durable: commit,
-        round: 0,
-        group,
-    }
+    Beat { term, commit, durable: commit, round: 0, group }
 }
 
 pub(crate) fn heartbeat(beats: Vec<Beat>) -> Heartbeat {
-    Heartbeat {
-        timeout: TIMEOUT.0,
-        beats,
-        ..Heartbeat::default()
-    }
+    Heartbeat { timeout: TIMEOUT.0, beats, ..Heartbeat::default() }
 }
 
 /// `prev` is the index and term of the block before the `count` new ones.
@@ -140,14 +130,7 @@ pub(crate) fn append_entries(
 
 /// A request of a candidate whose log is newer than the node's.
 pub(crate) fn vote_request(group: u32, term: u64) -> VoteRequest {
-    VoteRequest {
-        term,
-        last_index: 1 << 40,
-        last_term: term - 1,
-        group,
-        pre: 0,
-        transfer: 0,
-    }
+    VoteRequest { term, last_index: 1 << 40, last_term: term - 1, group, pre: 0, transfer: 0 }
 }
 
 pub(crate) fn block_reply(request: &BlockRequest, count: usize) -> BlockReply {
@@ -174,10 +157,7 @@ impl Peers {
             B::owned(body).expect("a valid body")
         }
         let mut assembler = assemble(bytes);
-        let frame = assembler
-            .next()
-            .expect("a valid frame")
-            .expect("a whole frame");
+        let frame = assembler.next().expect("a valid frame").expect("a whole frame");
         let payload = || frame.payload().contiguous().into_owned();
         let has_joined = peer == NodeId(2) || self.has_third;
         let is_listening = !self.are_silent && self.offline != Some(peer);
@@ -239,23 +219,11 @@ impl Peers {
 
     fn ack_heartbeat(&mut self, peer: NodeId, heartbeat: &Heartbeat) -> Reply {
         self.beat_count = heartbeat.beats.len();
-        let ack = |&Beat {
-                       term,
-                       commit,
-                       round,
-                       group,
-                       ..
-                   }: &Beat| {
+        let ack = |&Beat { term, commit, round, group, .. }: &Beat| {
             let matched = self.matched.get(&(peer, group)).copied();
             let durable = matched.filter(|_| !self.unacked.contains(&group));
             let commit = self.quiescence_epoch.map_or(0, |_| commit);
-            BeatAck {
-                term,
-                round,
-                durable: durable.unwrap_or(0),
-                commit,
-                group,
-            }
+            BeatAck { term, round, durable: durable.unwrap_or(0), commit, group }
         };
         let reply = HeartbeatAck {
             echo: heartbeat.sent_at.saturating_sub(self.latency.0),
@@ -273,24 +241,14 @@ impl Peers {
         request: &AppendEntries,
         mut payload: Vec<u8>,
     ) -> Option<Reply> {
-        let AppendEntries {
-            term,
-            prev_index,
-            group,
-            count,
-            skip,
-            ..
-        } = *request;
-        self.chunks
-            .extend((lane == Lane::Bulk).then_some(prev_index + 1));
+        let AppendEntries { term, prev_index, group, count, skip, .. } = *request;
+        self.chunks.extend((lane == Lane::Bulk).then_some(prev_index + 1));
         self.skipped_size += skip;
         if skip > 0 {
             let fragment = self.blocks[&(group, prev_index + 1)].slice(..skip as usize);
             payload.splice(..0, fragment);
         }
-        let received: Vec<_> = blocks(&payload)
-            .map(|it| it.expect("a valid block"))
-            .collect();
+        let received: Vec<_> = blocks(&payload).map(|it| it.expect("a valid block")).collect();
         assert_eq!(received.len(), count as usize, "the block count is wrong");
         for block in received {
             let key = (group, block.header().index.0);
@@ -369,12 +327,6 @@ impl Peers {
 
 /// A peer's report that its block at `index` has this checksum.
 pub(crate) fn checksum_report(peer: NodeId, group: u32, index: u64, sum: u32) -> Reply {
-    let sums = vec![BlockSum {
-        index,
-        group,
-        sum,
-        is_told: 1,
-        is_asked: 0,
-    }];
+    let sums = vec![BlockSum { index, group, sum, is_told: 1, is_asked: 0 }];
     control(peer, &BlockSums { sums })
 }

@@ -71,9 +71,7 @@ impl Remote {
         records: Records,
         options: Options,
     ) {
-        let Self {
-            client, effects, ..
-        } = self;
+        let Self { client, effects, .. } = self;
         client.submit(now, group, (request, now, now), records, options, effects);
     }
 
@@ -85,14 +83,7 @@ impl Remote {
         request: FetchRequest,
         isolation: Isolation,
     ) {
-        self.client.fetch(
-            now,
-            group,
-            token,
-            request,
-            (isolation, 0),
-            &mut self.effects,
-        );
+        self.client.fetch(now, group, token, request, (isolation, 0), &mut self.effects);
     }
 
     pub(crate) fn trim(&mut self, now: Nanos, group: GroupId, before: u64, fence: u64) {
@@ -116,13 +107,7 @@ impl Remote {
     }
 
     pub(crate) fn turn(&mut self, cluster: &mut Cluster) {
-        let Self {
-            client,
-            effects,
-            links,
-            results,
-            fetches,
-        } = self;
+        let Self { client, effects, links, results, fetches } = self;
         let now = cluster.now;
         for (&connection, link) in links.iter_mut().filter(|(_, link)| !link.is_broken) {
             link.deliver(cluster);
@@ -141,10 +126,7 @@ impl Remote {
         client.step(now, Input::Tick, effects);
         while let Some((effect, error)) = effects.take_with_error() {
             match effect {
-                Effect::Connect {
-                    connection,
-                    address,
-                } => {
+                Effect::Connect { connection, address } => {
                     let mut voters = cluster.nodes[0].config.voters.iter();
                     let node = voters.position(|voter| *voter.address == *address);
                     cluster.remote_count += 1;
@@ -157,14 +139,9 @@ impl Remote {
                     links.insert(connection, link);
                     client.step(now, Input::Connected { connection }, effects);
                 }
-                Effect::Send {
-                    connection,
-                    head,
-                    payload,
-                } => {
+                Effect::Send { connection, head, payload } => {
                     if let Some(link) = links.get_mut(&connection) {
-                        link.unsent
-                            .push([&head[..], &payload.concat()].concat().into());
+                        link.unsent.push([&head[..], &payload.concat()].concat().into());
                     }
                 }
                 Effect::Appended { token, outcome } => {

@@ -12,10 +12,7 @@ use super::CLUSTER;
 
 pub(crate) fn encode<B: Body>(body: &B, payload: &[u8]) -> Bytes {
     let sum = B::KIND.has_payload_sum().then(|| crc32c(payload));
-    let claim = PayloadClaim {
-        size: payload.len() as u32,
-        sum: sum.unwrap_or(0),
-    };
+    let claim = PayloadClaim { size: payload.len() as u32, sum: sum.unwrap_or(0) };
     let mut out = BytesMut::new();
     FrameWriter::new(ClusterTag::of(CLUSTER)).write_with_payload(body, claim, &mut out);
     out.extend_from_slice(payload);

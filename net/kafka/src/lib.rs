@@ -133,12 +133,7 @@ impl Listener {
             transaction_memory: coordinator::GROUP_STATE_MAX,
         };
         let (ports, tokens) = (Vec::new(), None);
-        ListenerBuilder {
-            ports,
-            options,
-            tokens,
-        }
-        .add_port(port)
+        ListenerBuilder { ports, options, tokens }.add_port(port)
     }
 
     /// The `HOST:PORT` that clients are told.
@@ -159,10 +154,8 @@ impl Listener {
 #[must_use]
 pub fn memory_bounds(groups: Option<usize>, transactions: Option<usize>) -> (usize, usize) {
     let states = [groups, transactions].map(|it| it.unwrap_or(coordinator::GROUP_STATE_MAX));
-    let most = states.into_iter().fold(
-        budget::POOLS_SIZE + budget::READS_SIZE,
-        usize::saturating_add,
-    );
+    let most =
+        states.into_iter().fold(budget::POOLS_SIZE + budget::READS_SIZE, usize::saturating_add);
     (most - budget::POOLS_SIZE / 2, most)
 }
 
@@ -251,14 +244,9 @@ impl ListenerBuilder {
 
     /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
-        let Self {
-            ports,
-            options,
-            tokens,
-        } = self;
-        let (sockets, ports): (_, Vec<_>) = (ports.into_iter())
-            .map(|(socket, port)| (socket, Arc::new(port)))
-            .unzip();
+        let Self { ports, options, tokens } = self;
+        let (sockets, ports): (_, Vec<_>) =
+            (ports.into_iter()).map(|(socket, port)| (socket, Arc::new(port))).unzip();
         let mut addresses = ports.iter().map(|it| it.advertised());
         if let Some(advertised) = addresses.find(|it| split_address(it).is_none()) {
             return Err(io::Error::new(

@@ -24,13 +24,8 @@ pub enum Method {
 }
 
 impl Method {
-    pub const ALL: [Self; 5] = [
-        Self::Plaintext,
-        Self::Certificate,
-        Self::Scram,
-        Self::Plain,
-        Self::Oauth,
-    ];
+    pub const ALL: [Self; 5] =
+        [Self::Plaintext, Self::Certificate, Self::Scram, Self::Plain, Self::Oauth];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -59,13 +54,7 @@ pub struct Port {
 impl Port {
     #[must_use]
     pub fn new(name: &str, address: SocketAddr) -> Self {
-        Self {
-            name: name.into(),
-            address,
-            advertised: None,
-            methods: None,
-            certificate: None,
-        }
+        Self { name: name.into(), address, advertised: None, methods: None, certificate: None }
     }
 
     /// The `HOST:PORT` that clients are told.
@@ -94,9 +83,7 @@ impl Port {
         let mut config = security.server_config().filter(|_| self.has_tls())?;
         if !self.accepts(Method::Certificate, security) {
             let builder = ServerConfig::builder_with_provider(Arc::clone(config.crypto_provider()));
-            let builder = builder
-                .with_safe_default_protocol_versions()
-                .expect("the node has them");
+            let builder = builder.with_safe_default_protocol_versions().expect("the node has them");
             let mut own = (builder.with_no_client_auth())
                 .with_cert_resolver(Arc::clone(&config.cert_resolver));
             own.session_storage = Arc::clone(&config.session_storage);

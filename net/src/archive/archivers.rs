@@ -54,11 +54,7 @@ fn key(tier: &Tier) -> Key {
 
 impl<T: 'static> Workers<T> {
     fn new() -> Self {
-        Self {
-            idle: BTreeMap::new(),
-            running: BTreeMap::new(),
-            steps: JoinSet::new(),
-        }
+        Self { idle: BTreeMap::new(), running: BTreeMap::new(), steps: JoinSet::new() }
     }
 
     /// Starts the steps for which `due` returns their memory, and drops the idle workers of other logs. The
@@ -70,11 +66,8 @@ impl<T: 'static> Workers<T> {
         mut due: impl FnMut(&mut T, &Tier) -> Option<u64>,
         step: impl Fn(T, &Tier) -> F,
     ) {
-        let mut tiers = Vec::from_iter(
-            tiers
-                .iter()
-                .filter(|it| !self.running.contains_key(&key(it))),
-        );
+        let mut tiers =
+            Vec::from_iter(tiers.iter().filter(|it| !self.running.contains_key(&key(it))));
         tiers.sort_by_cached_key(|it| self.idle.get(&key(it)).map(|(_, at)| *at));
         let (mut earlier, now, mut has_room) =
             (std::mem::take(&mut self.idle), Instant::now(), true);
@@ -143,12 +136,7 @@ impl Uploader {
             let new = Description { log, start, claim };
             result = host.describe(&new).await.map_err(Error::Request);
             self.is_provisional = tier.permit.end < u64::MAX || result.is_err();
-            if result.is_ok()
-                && self
-                    .described
-                    .replace(new)
-                    .is_some_and(|it| it.start != start)
-            {
+            if result.is_ok() && self.described.replace(new).is_some_and(|it| it.start != start) {
                 self.describe_at = Instant::now() + DESCRIPTION_PAUSE;
             }
         }
@@ -210,14 +198,10 @@ impl Service {
             if !self.has_folder(folder.as_ref()) {
                 // It may lack objects and descriptions that the earlier one had.
                 (folder, sweepers) = (self.folder.borrow().clone(), Workers::new());
-                uploaders
-                    .idle
-                    .values_mut()
-                    .for_each(|it| it.0.described = None);
+                uploaders.idle.values_mut().for_each(|it| it.0.described = None);
             }
-            let uptime = self
-                .topology_of_run()
-                .and_then(|it| Some(it.archive.as_ref()?.grace.uptime));
+            let uptime =
+                self.topology_of_run().and_then(|it| Some(it.archive.as_ref()?.grace.uptime));
             tiers.retain(|it| {
                 self.claimed.get() == Some(it.archive) && uptime == Some(it.permit.uptime)
             });

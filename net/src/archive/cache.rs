@@ -59,11 +59,7 @@ struct Entry {
 impl Entry {
     fn charge(&self) -> u64 {
         let is_loading = self.download.borrow().is_none();
-        self.size.max(if is_loading {
-            LOADING_SIZE_MIN
-        } else {
-            LOADED_SIZE_MIN
-        })
+        self.size.max(if is_loading { LOADING_SIZE_MIN } else { LOADED_SIZE_MIN })
     }
 
     fn is_held(&self, now: Instant) -> bool {
@@ -110,11 +106,7 @@ impl Cache {
                 download,
                 group,
                 size,
-                hold: if purpose == Purpose::Fetch {
-                    LONG_HOLD
-                } else {
-                    SHORT_HOLD
-                },
+                hold: if purpose == Purpose::Fetch { LONG_HOLD } else { SHORT_HOLD },
                 used_at: now,
                 finished_at: None,
             };
@@ -176,9 +168,7 @@ mod tests {
     fn load(cache: &mut Cache, now: Instant, log: u32, position: u64) -> bool {
         let parts = [((log.into(), position), 1 << 20)];
         let senders = cache.add(now, GroupId(log), &parts, Purpose::Fetch);
-        senders
-            .map(|it| it[0].send_replace(Some((now, Some(Bytes::new())))))
-            .is_some()
+        senders.map(|it| it[0].send_replace(Some((now, Some(Bytes::new()))))).is_some()
     }
 
     #[test]
@@ -207,16 +197,8 @@ mod tests {
     #[test]
     fn the_pieces_of_a_reader_that_has_gone_soon_make_room() {
         let (mut cache, start) = (Cache::default(), Instant::now());
-        assert_eq!(
-            (0..99).filter(|it| load(&mut cache, start, *it, 0)).count(),
-            48
-        );
+        assert_eq!((0..99).filter(|it| load(&mut cache, start, *it, 0)).count(), 48);
         let retries = (0..).map(|it| start + Duration::from_millis(5000 + 100 * it));
-        assert_eq!(
-            retries
-                .take_while(|now| !load(&mut cache, *now, 99, 0))
-                .count(),
-            11
-        );
+        assert_eq!(retries.take_while(|now| !load(&mut cache, *now, 99, 0)).count(), 11);
     }
 }

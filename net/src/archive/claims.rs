@@ -34,18 +34,10 @@ impl Service {
         let (folder, topology) = (self.folder().await?, self.topology());
         let last = topology.archive.as_ref().and_then(|it| it.claims.last());
         // A node deletes the older claims after it has written a new claim.
-        if !folder
-            .has(folder.claim(last.copied().unwrap_or_default()))
-            .await?
-        {
+        if !folder.has(folder.claim(last.copied().unwrap_or_default())).await? {
             let (newest, _) = folder.claims().await?;
-            if !topology
-                .archive
-                .iter()
-                .any(|it| it.claims.contains(&newest))
-            {
-                self.check_own(&folder, &self.ask_catalog(None).await?.0, newest)
-                    .await?;
+            if !topology.archive.iter().any(|it| it.claims.contains(&newest)) {
+                self.check_own(&folder, &self.ask_catalog(None).await?.0, newest).await?;
             }
         }
         match self.claimed.get() == Some(folder.id) {
@@ -131,10 +123,7 @@ impl Service {
                 if result.is_ok() {
                     checked_at = Instant::now();
                 }
-                self.note(
-                    Subject::Claim,
-                    result.err().filter(|_| topology.has_tiered_log()),
-                );
+                self.note(Subject::Claim, result.err().filter(|_| topology.has_tiered_log()));
             }
             sleep(PAUSE).await;
         }
@@ -161,9 +150,7 @@ impl Service {
             folder.store.delete(vec![folder.dispute()]).await?;
         }
         if archive.takes_over || unwritten.is_none_or(|it| !archive.claims.contains(&it)) {
-            (archive, _) = self
-                .ask_catalog(Some(Action::ClaimArchive { seen }))
-                .await?;
+            (archive, _) = self.ask_catalog(Some(Action::ClaimArchive { seen })).await?;
             *unwritten = archive.claims.last().copied();
         }
         let claim = unwritten.ok_or("the catalog has no claim")?;
@@ -173,10 +160,7 @@ impl Service {
         self.claim_number.set(claim.number);
         // Uploads do not depend on the right to delete.
         let older = older.into_iter().chain([seen]).filter(|it| *it < claim);
-        let _ = folder
-            .store
-            .delete(older.map(|it| folder.claim(it)).collect())
-            .await;
+        let _ = folder.store.delete(older.map(|it| folder.claim(it)).collect()).await;
         Ok(())
     }
 
@@ -188,21 +172,12 @@ impl Service {
             let is_new = |group, held| {
                 (topology.archive.iter()).any(|it| it.grace.needs_report(group, held))
             };
-            self.held
-                .borrow_mut()
-                .retain(|group, held| is_new(*group, *held));
-            let logs = Vec::from_iter(
-                self.held
-                    .borrow()
-                    .clone()
-                    .into_iter()
-                    .take(REPORTED_COUNT_MAX),
-            );
+            self.held.borrow_mut().retain(|group, held| is_new(*group, *held));
+            let logs =
+                Vec::from_iter(self.held.borrow().clone().into_iter().take(REPORTED_COUNT_MAX));
             let action = Action::Grace(GraceChange::Hold(logs.clone()));
             if !logs.is_empty() && self.ask_catalog(Some(action)).await.is_ok() {
-                self.held
-                    .borrow_mut()
-                    .retain(|group, held| !logs.contains(&(*group, *held)));
+                self.held.borrow_mut().retain(|group, held| !logs.contains(&(*group, *held)));
                 let pause = PAUSE * topology.nodes.len() as u32;
                 sleep(pause + REPORT_PAUSE_PER_LOG * topology.logs.len() as u32).await;
             }
@@ -218,10 +193,7 @@ impl Service {
             let Some(topology) = self.topology_of_run() else {
                 continue;
             };
-            let tiered = topology
-                .logs
-                .iter()
-                .filter(|(_, it)| it.tiering.has_been_on());
+            let tiered = topology.logs.iter().filter(|(_, it)| it.tiering.has_been_on());
             let earlier = std::mem::replace(&mut known, tiered.map(|(group, _)| *group).collect());
             let period = topology.archive.as_ref().map(|it| it.grace.ended);
             if std::mem::replace(&mut ended, period) != period || !earlier.is_subset(&known) {
@@ -265,10 +237,7 @@ impl Service {
                 continue;
             }
             self.check_claim().await?;
-            folder
-                .store
-                .delete(vec![folder.log(group), folder.description(group)])
-                .await?;
+            folder.store.delete(vec![folder.log(group), folder.description(group)]).await?;
         }
         Ok(())
     }

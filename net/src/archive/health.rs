@@ -131,10 +131,7 @@ impl Service {
                 return result;
             }
             let topology = self.topology();
-            let archive = topology
-                .archive
-                .as_ref()
-                .filter(|_| topology.has_tiered_log());
+            let archive = topology.archive.as_ref().filter(|_| topology.has_tiered_log());
             self.note(
                 subject,
                 archive.map(|it| format!("{} is slow or does not answer", it.location)),
@@ -145,11 +142,7 @@ impl Service {
 
     /// The object may just have expired, so this alone raises no alarm.
     pub(super) fn suspect(&self, group: GroupId, want: Want) {
-        self.health
-            .borrow_mut()
-            .damage
-            .entry(group)
-            .or_insert((want, None));
+        self.health.borrow_mut().damage.entry(group).or_insert((want, None));
     }
 
     /// Repeats each read that has met damage, until it succeeds or its records are trimmed. Never ends.
@@ -184,14 +177,12 @@ impl Service {
         let Some(it) = tier.archived.filter(|it| !want.is_reached(it.start, 0)) else {
             return Ok(None);
         };
-        let link = match Chain::new(&Uncached(self, tier.group), it.head, it.start)
-            .read(want, 1)
-            .await
-        {
-            Ok(_) => return Ok(None),
-            Err(Error::Request(cause)) => return Err(cause),
-            Err(Error::Damaged(link)) => link,
-        };
+        let link =
+            match Chain::new(&Uncached(self, tier.group), it.head, it.start).read(want, 1).await {
+                Ok(_) => return Ok(None),
+                Err(Error::Request(cause)) => return Err(cause),
+                Err(Error::Damaged(link)) => link,
+            };
         let folder = self.folder().await?;
         Ok(Some(format!(
             "archive damaged: {}/{} is missing or corrupt, and holds offsets {} to {} of log {}; put it back, or trim the log",
@@ -212,9 +203,8 @@ impl Service {
             failures.retain(|it, (_, last, _)| {
                 matches!(it, Subject::Sweep(_) | Subject::Purge) || last.elapsed() < FAILURE_AGE_MAX
             });
-            let outage = failures
-                .values()
-                .find(|(first, last, _)| *last - *first >= FAILING_TIME_MIN);
+            let outage =
+                failures.values().find(|(first, last, _)| *last - *first >= FAILING_TIME_MIN);
             let outage = outage.map(|(.., cause)| format!("archive unavailable: {cause}"));
             let mut alarms = Vec::from_iter(damage.values().filter_map(|it| it.1.clone()));
             self.count(|it| {
@@ -224,9 +214,7 @@ impl Service {
                 self.setup.notices.report(alarm.clone());
             }
             if std::mem::replace(&mut was_failing, outage.is_some()) != outage.is_some() {
-                let text = outage
-                    .as_deref()
-                    .unwrap_or("the archive is available again");
+                let text = outage.as_deref().unwrap_or("the archive is available again");
                 self.setup.notices.report(text.to_owned());
             }
             alarms.splice(..0, outage);

@@ -48,17 +48,12 @@ impl Leader {
     /// A new description can hide records from a restore, so it waits like a deletion.
     pub(super) async fn describe(&self, it: &Description) -> Result<(), String> {
         self.service.check_claim().await?;
-        let (folder, json) = (
-            self.folder().await?,
-            serde_json::to_vec(it).expect("plain data"),
-        );
+        let (folder, json) = (self.folder().await?, serde_json::to_vec(it).expect("plain data"));
         let group = self.tier.group;
         if self.tier.permit.end < u64::MAX && folder.has(folder.description(group)).await? {
             return Ok(());
         }
-        (self.service)
-            .write(&folder, group, folder.description(group), json)
-            .await
+        (self.service).write(&folder, group, folder.description(group), json).await
     }
 }
 
@@ -66,9 +61,7 @@ impl Objects for Leader {
     type Cause = String;
 
     async fn read(&self, object: &Link, range: Range<u64>) -> Result<Bytes, String> {
-        self.service
-            .download(self.tier.group, object.name(), range)
-            .await
+        self.service.download(self.tier.group, object.name(), range).await
     }
 
     async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<String>> {
@@ -101,9 +94,7 @@ impl Host for Leader {
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
         let (folder, size) = (self.folder().await?, bytes.len() as u64);
         let path = folder.object(self.tier.group, name);
-        (self.service)
-            .write(&folder, self.tier.group, path, bytes)
-            .await?;
+        (self.service).write(&folder, self.tier.group, path, bytes).await?;
         self.service.count(|it| it.uploaded_bytes += size);
         // A directory may have been unmounted, mounted or replaced meanwhile.
         self.service.check_claim().await

@@ -55,11 +55,7 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 pub(crate) type CatalogCall = (Option<Action>, oneshot::Sender<(Archive, bool)>);
 
 /// Has the control thread ask another node.
-pub(crate) type PeerCall = (
-    NodeId,
-    Local,
-    oneshot::Sender<std::io::Result<serde_json::Value>>,
-);
+pub(crate) type PeerCall = (NodeId, Local, oneshot::Sender<std::io::Result<serde_json::Value>>);
 
 /// Another node's [`Local::FindObject`].
 pub(crate) type Search = (String, String, u64, oneshot::Sender<Option<bool>>);
@@ -155,9 +151,7 @@ impl Service {
             let (topology, known) = (self.topology(), self.folder.borrow().clone());
             let archive = topology.archive.as_ref();
             let Archive { location, id, .. } = archive.ok_or("the cluster has no archive")?;
-            if let Some(it) = known
-                .as_ref()
-                .filter(|it| (&it.location, it.id) == (location, *id))
+            if let Some(it) = known.as_ref().filter(|it| (&it.location, it.id) == (location, *id))
                 && it.store.is_current().await?
             {
                 return Ok(Rc::clone(it));
@@ -179,8 +173,6 @@ impl Service {
     async fn ask_catalog(&self, action: Option<Action>) -> Result<(Archive, bool), String> {
         let (reply, answer) = oneshot::channel();
         let _ = self.setup.catalog.send((action, reply));
-        answer
-            .await
-            .map_err(|_| "the catalog is unavailable".into())
+        answer.await.map_err(|_| "the catalog is unavailable".into())
     }
 }

@@ -16,18 +16,11 @@ const RETRY_TIME: Duration = Duration::from_millis(800);
 const TIMEOUT: Duration = Duration::from_secs(4);
 const PARALLEL_COUNT_MAX: usize = 64;
 /// Lets nodes probe a folder that has lost its claims. No cluster commits it, so none uploads there.
-const PLACEHOLDER: Claim = Claim {
-    number: 0,
-    random: 1,
-};
+const PLACEHOLDER: Claim = Claim { number: 0, random: 1 };
 
 /// The claim for a folder that has none.
 fn first_claim(is_used: bool) -> Claim {
-    if is_used {
-        PLACEHOLDER
-    } else {
-        Claim::default()
-    }
+    if is_used { PLACEHOLDER } else { Claim::default() }
 }
 
 async fn in_time<T>(
@@ -63,9 +56,7 @@ impl Folder {
 
     /// The archive's folder, if it answers and has a claim.
     pub(crate) async fn if_present(archive: &Archive) -> Option<Self> {
-        let it = Self::for_checks(&archive.location, archive.id, false)
-            .await
-            .ok()?;
+        let it = Self::for_checks(&archive.location, archive.id, false).await.ok()?;
         in_time(&it.location, it.claims()).await.ok().map(|_| it)
     }
 
@@ -110,8 +101,7 @@ impl Folder {
     /// Makes a copy of the archive usable, whose own claims have been replaced since it was made.
     pub(crate) async fn adopt(&self, archive: &Archive) -> Result<(), String> {
         in_time(&self.location, async {
-            self.put_claim(archive.claims.last().copied().unwrap_or_default())
-                .await?;
+            self.put_claim(archive.claims.last().copied().unwrap_or_default()).await?;
             self.store.delete(vec![self.claim(PLACEHOLDER)]).await
         })
         .await
@@ -138,15 +128,12 @@ impl Folder {
             let names = sizes.iter().filter(|it| *it.1 > 0);
             match names.filter_map(|it| parse(it.0)).any(|it| it.end >= end) {
                 true => Ok(()),
-                false => Err(format!(
-                    "{location} lacks the object of {path} that ends at offset {end}"
-                )),
+                false => {
+                    Err(format!("{location} lacks the object of {path} that ends at offset {end}"))
+                }
             }
         };
         let checks = stream::iter(ends).map(check);
-        checks
-            .buffer_unordered(PARALLEL_COUNT_MAX)
-            .try_collect()
-            .await
+        checks.buffer_unordered(PARALLEL_COUNT_MAX).try_collect().await
     }
 }

@@ -92,11 +92,7 @@ impl Objects for Cached<'_> {
         let (key, cache) = ((object.id, range.start), &self.service.cache);
         self.start(*object, std::iter::once(range)).ok_or(())?;
         let mut download = cache.borrow().get(key).ok_or(())?;
-        let done = download
-            .wait_for(Option::is_some)
-            .await
-            .map_err(drop)?
-            .clone();
+        let done = download.wait_for(Option::is_some).await.map_err(drop)?.clone();
         let Some((_, Some(bytes))) = done else {
             cache.borrow_mut().on_failure(Instant::now(), object.id);
             return Err(());
@@ -108,15 +104,8 @@ impl Objects for Cached<'_> {
 
     async fn salvage(&self, before: &Link) -> Result<Option<Link>, Error<()>> {
         // The damaged footer is read again after a while, because it may have been put back.
-        self.service
-            .cache
-            .borrow_mut()
-            .on_failure(Instant::now(), before.id);
-        Ok(self
-            .service
-            .salvage(self.group, *before)
-            .await
-            .map_err(drop)?)
+        self.service.cache.borrow_mut().on_failure(Instant::now(), before.id);
+        Ok(self.service.salvage(self.group, *before).await.map_err(drop)?)
     }
 }
 
@@ -130,10 +119,7 @@ impl Service {
     ) -> Result<Bytes, String> {
         let (folder, first) = (self.folder().await?, range.start);
         let size = range.end - first;
-        let bytes = folder
-            .store
-            .read(folder.object(group, &name), range)
-            .await?;
+        let bytes = folder.store.read(folder.object(group, &name), range).await?;
         self.count(|it| {
             it.downloads += 1;
             it.downloaded_bytes += bytes.len() as u64;
@@ -143,8 +129,7 @@ impl Service {
             folder.claims().await?;
         }
         if bytes.is_empty() {
-            self.compare(&folder, &folder.object(group, &name), first + 1, false)
-                .await?;
+            self.compare(&folder, &folder.object(group, &name), first + 1, false).await?;
         }
         Ok(bytes)
     }
@@ -164,11 +149,7 @@ impl Service {
 
     async fn read(self: &Rc<Self>, read: &ColdRead) -> ColdResult {
         // A search asks for single blocks.
-        let purpose = if read.size_max > 1 {
-            Purpose::Fetch
-        } else {
-            Purpose::Search
-        };
+        let purpose = if read.size_max > 1 { Purpose::Fetch } else { Purpose::Search };
         let objects = Cached {
             service: self,
             group: read.group,
@@ -187,16 +168,10 @@ impl Service {
                 }
                 // A small reply must not keep its whole piece in memory.
                 let is_small = blocks.len() < FETCH_SIZE_MAX as usize / 2;
-                ColdResult::Blocks(if is_small {
-                    blocks.to_vec().into()
-                } else {
-                    blocks
-                })
+                ColdResult::Blocks(if is_small { blocks.to_vec().into() } else { blocks })
             }
             Ok(Err(Error::Damaged(object))) => {
-                self.cache
-                    .borrow_mut()
-                    .on_failure(Instant::now(), object.id);
+                self.cache.borrow_mut().on_failure(Instant::now(), object.id);
                 self.suspect(read.group, read.want);
                 ColdResult::Damaged
             }

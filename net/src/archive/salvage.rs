@@ -45,9 +45,7 @@ impl Service {
             searches.entry(before.id).or_insert_with(start).clone()
         };
         let done = search.wait_for(Option::is_some).await.ok();
-        done.and_then(|it| it.clone())
-            .ok_or("the node is stopping")?
-            .1
+        done.and_then(|it| it.clone()).ok_or("the node is stopping")?.1
     }
 
     async fn search(&self, group: GroupId, before: Link) -> Found {

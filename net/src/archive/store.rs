@@ -60,9 +60,7 @@ impl Folder {
         creates: bool,
         retry_time: Duration,
     ) -> Result<Self, String> {
-        let open = OPENER
-            .get()
-            .ok_or("an embedded node cannot use an archive")?;
+        let open = OPENER.get().ok_or("an embedded node cannot use an archive")?;
         Ok(Self {
             store: open(location.into(), creates, retry_time).await?,
             location: location.into(),

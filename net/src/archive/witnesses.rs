@@ -34,11 +34,7 @@ impl Service {
 
     /// A store that is not mounted, or is known to be an old copy, gives no answer.
     async fn look_up(&self, location: &str, path: &str, size: u64) -> Option<bool> {
-        let folder = self
-            .folder()
-            .await
-            .ok()
-            .filter(|it| it.location == location)?;
+        let folder = self.folder().await.ok().filter(|it| it.location == location)?;
         if folder.has_whole(path, size).await.ok()? {
             return Some(true);
         }
@@ -53,9 +49,7 @@ impl Service {
     ) -> io::Result<Option<T>> {
         let (reply, answer) = oneshot::channel();
         let _ = self.setup.peers.send((node, request, reply));
-        Ok(serde_json::from_value(
-            answer.await.map_err(io::Error::other)??,
-        )?)
+        Ok(serde_json::from_value(answer.await.map_err(io::Error::other)??)?)
     }
 
     /// Whether the node's search for an object has the same result as this node's.

@@ -116,10 +116,7 @@ impl Client {
             Principal::User(name) => Some(name.as_str().into()),
             _ => None,
         };
-        Self {
-            on_behalf_of,
-            ..self.clone()
-        }
+        Self { on_behalf_of, ..self.clone() }
     }
 
     /// Names the Kafka client that asks for this handle's changes.
@@ -143,8 +140,7 @@ impl Client {
     /// Waits until this client knows every log and node that existed when the call began. It
     /// otherwise learns of other clients' changes a moment after they commit.
     pub async fn refresh(&self) -> Result<(), CatalogError> {
-        self.await_revision(self.query(Request::Revision).await?)
-            .await
+        self.await_revision(self.query(Request::Revision).await?).await
     }
 
     #[doc(hidden)]
@@ -346,10 +342,7 @@ impl Client {
     pub async fn timings(&self) -> BTreeMap<NodeId, Timings> {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let asks = cluster.nodes.iter().map(async |node| {
-            Some((
-                node.id,
-                calls.call_local(&node.address, Local::Timings).await?,
-            ))
+            Some((node.id, calls.call_local(&node.address, Local::Timings).await?))
         });
         join_all(asks).await.into_iter().flatten().collect()
     }
@@ -375,9 +368,7 @@ impl Client {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let found = cluster.nodes.iter().find(|it| it.id == node);
         let found = found.ok_or_else(|| CatalogError::Unreachable("unknown node".into()))?;
-        calls
-            .call_listener((node, &found.address), request, wait)
-            .await
+        calls.call_listener((node, &found.address), request, wait).await
     }
 
     /// Tells all nodes to even out the logs that they lead, including those transferred by hand.

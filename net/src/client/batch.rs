@@ -40,10 +40,7 @@ impl Batch {
     /// A Kafka batch, from `log::block::batch::Batch::to_payload`. It needs feature level 2.
     #[doc(hidden)]
     pub fn encoded(payload: Bytes, record_count: u32) -> Self {
-        Self {
-            kafka: Some((payload, record_count)),
-            ..Self::new(Vec::<Message>::new())
-        }
+        Self { kafka: Some((payload, record_count)), ..Self::new(Vec::<Message>::new()) }
     }
 
     /// With [`encoded`](Self::encoded): whether it is stored as a large append, which needs feature level 3.
@@ -73,11 +70,7 @@ impl Batch {
     /// of one producer are stored in the order of their sequences.
     pub fn sequenced(mut self, producer: u64, epoch: u32, sequence: u64) -> Self {
         self.options.conditions.operation = Operation::Sequenced;
-        self.options.sequencing = Sequencing {
-            producer,
-            epoch,
-            sequence,
-        };
+        self.options.sequencing = Sequencing { producer, epoch, sequence };
         self
     }
 
@@ -139,10 +132,7 @@ impl Client {
     /// always refuses lower ones, with `Fenced` or [`AppendError::StaleToken`].
     #[must_use]
     pub fn with_token(&self, token: u64) -> Self {
-        Self {
-            token,
-            ..self.clone()
-        }
+        Self { token, ..self.clone() }
     }
 
     /// Raises a log's fencing token without a record. On success, no append with a lower token can
@@ -162,22 +152,15 @@ impl Client {
     pub(super) async fn raise_token(&self, log: &str, token: u64) -> Result<(), AppendError> {
         let mut options = Options::default();
         (options.conditions.operation, options.conditions.token) = (Operation::Fence, token);
-        let first = self
-            .shared()
-            .submit(self.shared().log(log), Content::Messages(&mut []), options)
-            .await;
+        let first =
+            self.shared().submit(self.shared().log(log), Content::Messages(&mut []), options).await;
         let current = PendingBatch { first, count: 0 }.await?.offset;
-        if current > token {
-            Err(AppendError::StaleToken { current })
-        } else {
-            Ok(())
-        }
+        if current > token { Err(AppendError::StaleToken { current }) } else { Ok(()) }
     }
 
     /// Like [`enqueue`](Self::enqueue), for a record with attributes.
     pub async fn enqueue_message(&self, log: &str, message: Message) -> Pending {
-        self.enqueue_in(self.shared().log_to_append(log), &mut [message])
-            .await
+        self.enqueue_in(self.shared().log_to_append(log), &mut [message]).await
     }
 
     /// Queues records under this handle's token.
@@ -188,8 +171,7 @@ impl Client {
     ) -> impl Future<Output = Pending> {
         let mut options = Options::default();
         options.conditions.token = self.token;
-        self.shared()
-            .submit(queue, Content::Messages(messages), options)
+        self.shared().submit(queue, Content::Messages(messages), options)
     }
 
     /// Appends a batch and waits for its result.
@@ -202,8 +184,7 @@ impl Client {
 
     /// Queues a batch, waiting only for queue space, so that several can be in flight. Cancel safe.
     pub async fn enqueue_batch(&self, log: &str, batch: Batch) -> PendingBatch {
-        self.enqueue_batch_in(self.shared().log_to_append(log), batch)
-            .await
+        self.enqueue_batch_in(self.shared().log_to_append(log), batch).await
     }
 
     pub(super) async fn enqueue_batch_in(
@@ -211,12 +192,7 @@ impl Client {
         queue: Option<Arc<LogQueue>>,
         batch: Batch,
     ) -> PendingBatch {
-        let Batch {
-            mut messages,
-            kafka,
-            mut options,
-            starts_anywhere,
-        } = batch;
+        let Batch { mut messages, kafka, mut options, starts_anywhere } = batch;
         options.conditions.token = self.token;
         if starts_anywhere && options.conditions.operation == Operation::Sequenced {
             options.conditions.operation = Operation::Resumed;

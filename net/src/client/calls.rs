@@ -237,12 +237,7 @@ impl Calls {
         decode: Decoder,
     ) -> Result<AnyReply, CatalogError> {
         let addresses = Arc::clone(&lock(&self.nodes).addresses);
-        let caller = Caller::new(
-            clock::now(),
-            addresses.len(),
-            nanos(self.timeout),
-            nanos(hedge),
-        );
+        let caller = Caller::new(clock::now(), addresses.len(), nanos(self.timeout), nanos(hedge));
         let command = match &request {
             Request::Lease { command, .. } => Some(command),
             _ => None,
@@ -259,11 +254,7 @@ impl Calls {
                         "this client has too many requests in progress".into(),
                     )
                 };
-                Some(
-                    timeout(self.timeout, self.writes.acquire())
-                        .await
-                        .map_err(busy)?,
-                )
+                Some(timeout(self.timeout, self.writes.acquire()).await.map_err(busy)?)
             }
             _ => None,
         };
@@ -305,10 +296,7 @@ impl Calls {
         let addresses = lock(&self.nodes).addresses.to_vec();
         let asks = Vec::from_iter(addresses.into_iter().map(|address| {
             Box::pin(async move {
-                let channel = self
-                    .channel(&address, false, CONNECT_TIMEOUT)
-                    .await
-                    .map_err(drop)?;
+                let channel = self.channel(&address, false, CONNECT_TIMEOUT).await.map_err(drop)?;
                 let revision = channel.call::<u64>(&Request::Revision);
                 let revision = timeout(MAJORITY_TIMEOUT, revision);
                 let revision = revision.await.map_err(drop)?.map_err(drop)?;
@@ -376,10 +364,7 @@ impl Calls {
             let channel = self.channel(address, is_long_poll, CONNECT_TIMEOUT).await?;
             // Release 0.1.1 would report success, because it knows no higher feature level.
             if let Request::Plan(Some(Change::Upgrade))
-            | Request::Apply {
-                change: Change::Upgrade,
-                ..
-            } = request
+            | Request::Apply { change: Change::Upgrade, .. } = request
                 && let Err(CallError::Refused(it)) =
                     channel.call::<IgnoredAny>(&Request::Stamp).await?
                 && it.check == Check::Invalid

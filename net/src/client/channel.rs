@@ -58,15 +58,8 @@ impl Channel {
         tls: Option<Tls>,
         progress: Progress,
     ) -> io::Result<Self> {
-        let mut connection = Connection::dial(
-            address,
-            cluster,
-            tls,
-            v2::VERSION_6,
-            Duration::MAX,
-            progress,
-        )
-        .await?;
+        let mut connection =
+            Connection::dial(address, cluster, tls, v2::VERSION_6, Duration::MAX, progress).await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,
@@ -124,19 +117,13 @@ impl Channel {
         let (reply, replied) = oneshot::channel();
         let slot = Arc::clone(&self.slots).acquire_owned().await;
         let _ = self.requests.send((body, reply, slot.expect("not closed")));
-        let body = replied
-            .await
-            .map_err(|_| io::Error::other("the connection was closed"))?;
+        let body = replied.await.map_err(|_| io::Error::other("the connection was closed"))?;
         Ok(decode(&body)?)
     }
 }
 
 pub(crate) fn too_large() -> Refusal {
-    Refusal::new(
-        Check::Limit,
-        "the request is larger than 1 MiB",
-        "split it into several",
-    )
+    Refusal::new(Check::Limit, "the request is larger than 1 MiB", "split it into several")
 }
 
 impl Connection {
@@ -155,10 +142,7 @@ impl Connection {
                 let entry = waiting
                     .get_mut(&reply.request)
                     .filter(|(body, ..)| body.len() < REPLY_SIZE_MAX);
-                entry
-                    .ok_or(io::ErrorKind::InvalidData)?
-                    .0
-                    .extend(reply.body);
+                entry.ok_or(io::ErrorKind::InvalidData)?.0.extend(reply.body);
                 if reply.is_last != 0
                     && let Some((body, sender, _)) = waiting.remove(&reply.request)
                 {

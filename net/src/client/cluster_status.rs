@@ -117,11 +117,7 @@ impl<'a> LogReports<'a> {
     fn replica(&mut self, node: NodeId) -> &mut ReplicaReports<'a> {
         match self.replicas.iter().position(|it| it.node == node) {
             Some(at) => &mut self.replicas[at],
-            None => self.replicas.push_mut(ReplicaReports {
-                node,
-                own: None,
-                progress: None,
-            }),
+            None => self.replicas.push_mut(ReplicaReports { node, own: None, progress: None }),
         }
     }
 
@@ -164,9 +160,7 @@ impl Client {
     /// Like [`status`](Self::status), merged by log.
     pub async fn cluster_status(&self) -> ClusterStatus {
         let reports = self.status().await;
-        let statuses = reports
-            .iter()
-            .filter_map(|report| report.result.as_deref().ok());
+        let statuses = reports.iter().filter_map(|report| report.result.as_deref().ok());
         let mut health = Health::default();
         statuses.clone().for_each(|it| health.observe_status(it));
         let failed = reports.iter().filter(|it| it.result.is_err());
@@ -176,9 +170,7 @@ impl Client {
             let alarms = report.result.iter().flat_map(|status| &status.alarms);
             Some(NodeStatus {
                 id: report.node?,
-                alarms: alarms
-                    .map(|alarm| String::from_utf8_lossy(alarm).into_owned())
-                    .collect(),
+                alarms: alarms.map(|alarm| String::from_utf8_lossy(alarm).into_owned()).collect(),
                 election_timeout: report
                     .result
                     .as_ref()
@@ -190,19 +182,12 @@ impl Client {
             })
         });
         let named = self.cluster().logs.into_iter().map(|log| {
-            let mut status = logs
-                .remove(&log.group.0)
-                .unwrap_or_default()
-                .status(log.group);
+            let mut status = logs.remove(&log.group.0).unwrap_or_default().status(log.group);
             if self.has_kept_log(&log.name) {
                 status.first_offset = 0;
             }
             (log.name, status)
         });
-        ClusterStatus {
-            nodes: nodes.collect(),
-            logs: named.collect(),
-            health,
-        }
+        ClusterStatus { nodes: nodes.collect(), logs: named.collect(), health }
     }
 }

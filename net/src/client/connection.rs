@@ -145,11 +145,7 @@ impl Connection {
         let request = v2::Message::MembersRequest(MembersRequest::default());
         self.write(request.frame(self.tag)).await?;
         loop {
-            match self
-                .assembler
-                .next_any()
-                .map_err(ConnectionError::Garbled)?
-            {
+            match self.assembler.next_any().map_err(ConnectionError::Garbled)? {
                 Some(Received::V2(v2::Message::Members(members))) => return Ok(Some(members)),
                 Some(Received::V2(_)) => continue,
                 Some(Received::V1(frame)) => return Err(unexpected(frame.message()?)),
@@ -165,11 +161,7 @@ impl Connection {
         take: impl Fn(Message<'_>, &Frame<'_>) -> Option<T>,
     ) -> Result<T, ConnectionError> {
         loop {
-            match self
-                .assembler
-                .next_any()
-                .map_err(ConnectionError::Garbled)?
-            {
+            match self.assembler.next_any().map_err(ConnectionError::Garbled)? {
                 Some(Received::V1(frame)) => {
                     let message = frame.message()?;
                     return take(message, &frame).ok_or_else(|| unexpected(message));
@@ -206,8 +198,7 @@ impl Connection {
         }
         self.progress.note();
         self.assembler.take_released().for_each(drop);
-        self.assembler
-            .push(dial::decrypt(&mut self.tls, &mut self.buffer)?);
+        self.assembler.push(dial::decrypt(&mut self.tls, &mut self.buffer)?);
         Ok(())
     }
 }

@@ -88,10 +88,8 @@ pub(super) async fn connect_any(
     let pause = STAGGER / addresses.len().max(1) as u32;
     let mut addresses = addresses.into_iter();
     let mut attempts = JoinSet::new();
-    let mut failed = Err(io::Error::new(
-        io::ErrorKind::NotFound,
-        "the host name resolves to no address",
-    ));
+    let mut failed =
+        Err(io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address"));
     loop {
         if let Some(address) = addresses.next() {
             let (hello, progress) = (hello.clone(), progress.clone());
@@ -164,12 +162,7 @@ async fn await_answer(
             Err(_) => break false,
         }
     };
-    Ok(Greeted {
-        stream,
-        tls,
-        received,
-        is_accepted,
-    })
+    Ok(Greeted { stream, tls, received, is_accepted })
 }
 
 /// Like a blocking read with a timeout, this fails with `WouldBlock`.

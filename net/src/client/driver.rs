@@ -146,11 +146,7 @@ impl Driver {
                     self.closing = true;
                     self.ended.extend(ended);
                     self.waiters.retain(|token, waiter| match waiter {
-                        Waiter::Fetch {
-                            group,
-                            ends_at_close: true,
-                            ..
-                        } => {
+                        Waiter::Fetch { group, ends_at_close: true, .. } => {
                             self.core.cancel(Some(*group), *token);
                             false
                         }
@@ -180,48 +176,24 @@ impl Driver {
                     answer,
                 } => {
                     let (now, effects) = (clock::now(), &mut self.effects);
-                    self.core
-                        .fetch(now, group, token, request, (isolation, reader), effects);
+                    self.core.fetch(now, group, token, request, (isolation, reader), effects);
                     if fails_fast {
                         self.core.fail_fast(group, token);
                     }
                     let ends_at_close = request.wait > Nanos(0) || reader > 0;
-                    (
-                        Waiter::Fetch {
-                            answer,
-                            group,
-                            borrows,
-                            ends_at_close,
-                        },
-                        Input::Tick,
-                    )
+                    (Waiter::Fetch { answer, group, borrows, ends_at_close }, Input::Tick)
                 }
-                Command::Transfer { group, to, answer } => (
-                    Waiter::Transfer(answer),
-                    Input::Transfer { group, token, to },
-                ),
-                Command::Trim {
-                    group,
-                    before,
-                    fence,
-                    answer,
-                } => {
+                Command::Transfer { group, to, answer } => {
+                    (Waiter::Transfer(answer), Input::Transfer { group, token, to })
+                }
+                Command::Trim { group, before, fence, answer } => {
                     let (now, effects) = (clock::now(), &mut self.effects);
                     self.core.trim(now, group, token, before, fence, effects);
                     (Waiter::Trim(answer), Input::Tick)
                 }
-                Command::Survey {
-                    wish,
-                    timeout,
-                    answer,
-                } => (
-                    Waiter::Survey(answer),
-                    Input::Survey {
-                        token,
-                        wish,
-                        timeout,
-                    },
-                ),
+                Command::Survey { wish, timeout, answer } => {
+                    (Waiter::Survey(answer), Input::Survey { token, wish, timeout })
+                }
                 Command::Refresh { revision } => {
                     self.core.want_revision(revision);
                     continue;
@@ -282,8 +254,7 @@ impl Driver {
             let (token, records) = (self.token(), batch.take_records());
             let (times, effects) = ((token, batch.since, batch.until), &mut self.effects);
             (self.core).submit(now, group, times, records, batch.options, effects);
-            self.waiters
-                .insert(token, Waiter::Batch(Arc::clone(&queue), batch));
+            self.waiters.insert(token, Waiter::Batch(Arc::clone(&queue), batch));
             self.polling.batch_count += 1;
             self.polling.submitted_at = now;
             if is_last {
@@ -379,10 +350,7 @@ impl Driver {
                 None => Failed::Other(cause),
             };
             match effect {
-                Effect::Connect {
-                    connection,
-                    address,
-                } => {
+                Effect::Connect { connection, address } => {
                     let link = Link::dial(
                         address,
                         self.core.tag_policy(),
@@ -393,11 +361,7 @@ impl Driver {
                     self.links.insert(connection, link);
                     self.needs_pass = true;
                 }
-                Effect::Send {
-                    connection,
-                    head,
-                    mut payload,
-                } => {
+                Effect::Send { connection, head, mut payload } => {
                     // A missing link has broken; `core` is told through `Input::Closed`.
                     if let Some(link) = self.links.get_mut(&connection) {
                         link.push(head, payload.drain(..));
@@ -425,12 +389,8 @@ impl Driver {
                 // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
                     let result = result.map(|fetched| self.effects.take_blocks(token, fetched));
-                    if let Some(Waiter::Fetch {
-                        answer,
-                        group,
-                        borrows,
-                        ..
-                    }) = self.waiters.remove(&token)
+                    if let Some(Waiter::Fetch { answer, group, borrows, .. }) =
+                        self.waiters.remove(&token)
                     {
                         let result = result.map(|mut it| {
                             it.round_trip = self.core.round_trip(group);
@@ -465,10 +425,9 @@ impl Driver {
     fn on_welcomed(&mut self) {
         if let Some(cluster) = self.core.cluster() {
             self.shared.on_cluster(cluster);
-            self.shared.calls.set_nodes(
-                (cluster.id, self.core.cluster_identity()),
-                self.core.addresses(),
-            );
+            self.shared
+                .calls
+                .set_nodes((cluster.id, self.core.cluster_identity()), self.core.addresses());
             self.shared.revision.send_replace(self.core.revision());
             if let Some(ready) = self.ready.take() {
                 let _ = ready.send(Ok(()));
@@ -531,11 +490,7 @@ impl Driver {
 
     /// Whether the task can end.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
-        if self
-            .ready
-            .as_mut()
-            .is_some_and(|ready| ready.poll_closed(cx).is_ready())
-        {
+        if self.ready.as_mut().is_some_and(|ready| ready.poll_closed(cx).is_ready()) {
             return true;
         }
         self.closing && self.queues.is_empty() && self.blocked.is_empty() && self.waiters.is_empty()
@@ -580,11 +535,7 @@ impl Future for Driver {
                 return Poll::Ready(());
             }
             let linger = || this.links.values().map(Link::linger).max();
-            if !this.needs_pass
-                && !this
-                    .polling
-                    .follows_shard(now, linger().unwrap_or_default())
-            {
+            if !this.needs_pass && !this.polling.follows_shard(now, linger().unwrap_or_default()) {
                 this.pause(now, has_worked, cx);
                 return Poll::Pending;
             }

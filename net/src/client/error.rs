@@ -55,9 +55,7 @@ pub enum ConnectError {
 }
 
 fn list_faults(faults: &[(String, LinkFault)]) -> String {
-    let each = faults
-        .iter()
-        .map(|(address, fault)| format!("{address}: {fault}"));
+    let each = faults.iter().map(|(address, fault)| format!("{address}: {fault}"));
     each.collect::<Vec<_>>().join("; ")
 }
 
@@ -176,12 +174,8 @@ impl From<AskError> for FetchError {
     fn from(error: AskError) -> Self {
         match error {
             AskError::UnknownLog => Self::UnknownLog,
-            AskError::BeyondEnd { end_offset } => Self::BeyondEnd {
-                end_offset: end_offset.0,
-            },
-            AskError::Trimmed { first_offset } => Self::Trimmed {
-                first_offset: first_offset.0,
-            },
+            AskError::BeyondEnd { end_offset } => Self::BeyondEnd { end_offset: end_offset.0 },
+            AskError::Trimmed { first_offset } => Self::Trimmed { first_offset: first_offset.0 },
             AskError::Damaged => Self::Damaged,
             AskError::NoLeader => Self::NoLeader,
             AskError::Unreachable => Self::Unreachable,

@@ -114,12 +114,7 @@ impl Link {
             waker: Arc::clone(&readable).into(),
             readable,
             has_output: false,
-            stage: Stage::New {
-                address,
-                policy,
-                tls,
-                is_reported: false,
-            },
+            stage: Stage::New { address, policy, tls, is_reported: false },
             assembler: Assembler::new(policy),
             piped: Vec::new(),
             read: BytesMut::new(),
@@ -154,12 +149,7 @@ impl Link {
     /// Advances the dial, or reads from the socket.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Read {
         let stream = match &mut self.stage {
-            Stage::New {
-                address,
-                policy,
-                tls,
-                is_reported,
-            } => {
+            Stage::New { address, policy, tls, is_reported } => {
                 if !std::mem::replace(is_reported, true) {
                     return Read::Opened;
                 }

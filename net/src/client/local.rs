@@ -32,11 +32,7 @@ impl LocalNode {
         security: Security,
         hand_over: impl Fn(Handover) -> bool + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let node = Arc::new(Self {
-            listening,
-            security,
-            hand_over: Box::new(hand_over),
-        });
+        let node = Arc::new(Self { listening, security, hand_over: Box::new(hand_over) });
         let mut nodes = lock(&NODES);
         nodes.retain(|it| it.strong_count() > 0);
         nodes.push(Arc::downgrade(&node));

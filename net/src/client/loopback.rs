@@ -16,13 +16,7 @@ pub(crate) fn own_address(mut listening: SocketAddr) -> String {
 }
 
 pub(crate) fn own_client(listening: SocketAddr, security: &Security) -> ClientBuilder {
-    let mut builder = Client::builder()
-        .endpoints([own_address(listening)])
-        .spins(false);
+    let mut builder = Client::builder().endpoints([own_address(listening)]).spins(false);
     builder.node = Some(security.freshness().clone());
-    security
-        .dialling()
-        .cloned()
-        .into_iter()
-        .fold(builder, ClientBuilder::tls)
+    security.dialling().cloned().into_iter().fold(builder, ClientBuilder::tls)
 }

@@ -60,19 +60,11 @@ enum State {
 
 impl Pending {
     pub(super) fn refused(error: AppendError) -> Self {
-        Self {
-            state: State::Refused(Box::new(error)),
-        }
+        Self { state: State::Refused(Box::new(error)) }
     }
 
     pub(super) fn waiting(shared_outcome: Arc<SharedOutcome>, index: u64) -> Self {
-        Self {
-            state: State::Waiting {
-                shared_outcome,
-                index,
-                waker: None,
-            },
-        }
+        Self { state: State::Waiting { shared_outcome, index, waker: None } }
     }
 
     /// The outcome, if it is known by now.
@@ -80,11 +72,7 @@ impl Pending {
     pub fn outcome(&self) -> Option<Outcome> {
         match &self.state {
             State::Refused(error) => Some(error.outcome()),
-            State::Waiting {
-                shared_outcome,
-                index,
-                ..
-            } => {
+            State::Waiting { shared_outcome, index, .. } => {
                 let first = shared_outcome.outcome.get();
                 first.map(|first| first.further(*index))
             }
@@ -102,23 +90,17 @@ impl Pending {
     pub(super) fn error_for(&self, count: u64) -> Option<AppendError> {
         let (shared_outcome, index) = match &self.state {
             State::Refused(error) => return Some(**error),
-            State::Waiting {
-                shared_outcome,
-                index,
-                ..
-            } => (shared_outcome, *index),
+            State::Waiting { shared_outcome, index, .. } => (shared_outcome, *index),
         };
-        Some(
-            match (*shared_outcome.outcome.get()?, shared_outcome.error.get()) {
-                (Outcome::Committed { .. }, _) => return None,
-                (_, Some(AppendError::Unknown(receipt))) => {
-                    AppendError::Unknown(receipt.map(|it| it.part(index, count)))
-                }
-                (_, Some(error)) => *error,
-                (Outcome::NotCommitted(reason), None) => AppendError::NotCommitted(reason),
-                (Outcome::Unknown, None) => AppendError::Unknown(None),
-            },
-        )
+        Some(match (*shared_outcome.outcome.get()?, shared_outcome.error.get()) {
+            (Outcome::Committed { .. }, _) => return None,
+            (_, Some(AppendError::Unknown(receipt))) => {
+                AppendError::Unknown(receipt.map(|it| it.part(index, count)))
+            }
+            (_, Some(error)) => *error,
+            (Outcome::NotCommitted(reason), None) => AppendError::NotCommitted(reason),
+            (Outcome::Unknown, None) => AppendError::Unknown(None),
+        })
     }
 }
 
@@ -130,12 +112,7 @@ impl Future for Pending {
             return Poll::Ready(outcome);
         }
         let this = &mut *self;
-        if let State::Waiting {
-            shared_outcome,
-            waker,
-            ..
-        } = &mut this.state
-        {
+        if let State::Waiting { shared_outcome, waker, .. } = &mut this.state {
             let mut wakers = shared_outcome.wakers();
             if shared_outcome.outcome.get().is_none() {
                 match *waker {

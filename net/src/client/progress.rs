@@ -42,10 +42,7 @@ struct Times {
 impl Progress {
     /// The progress of one more connection, which also counts here.
     pub(crate) fn part(&self) -> Self {
-        Self(Arc::new(Times {
-            whole: Some(self.clone()),
-            ..Times::default()
-        }))
+        Self(Arc::new(Times { whole: Some(self.clone()), ..Times::default() }))
     }
 
     fn store(&self, now: Nanos, is_slow: bool) {

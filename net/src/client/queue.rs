@@ -235,13 +235,23 @@ pub(super) enum Command {
         answer: oneshot::Sender<Vec<NodeReport>>,
     },
     /// Nobody waits for this request any more.
-    Cancel { group: Option<GroupId>, token: u64 },
+    Cancel {
+        group: Option<GroupId>,
+        token: u64,
+    },
     /// End the appends to this log that were submitted before this time.
-    Abandon { group: GroupId, below: Nanos },
+    Abandon {
+        group: GroupId,
+        below: Nanos,
+    },
     /// Fetch metadata of at least this revision.
-    Refresh { revision: u64 },
+    Refresh {
+        revision: u64,
+    },
     /// End once all submitted work has finished. `ended` is dropped then.
-    Close { ended: Option<oneshot::Sender<()>> },
+    Close {
+        ended: Option<oneshot::Sender<()>>,
+    },
 }
 
 /// The answer to a command, or `None` if the client is closed. Dropping it cancels the command.
@@ -389,9 +399,7 @@ impl Shared {
         let cost = (size + RECORD_COST).min(self.room.limit);
         let mut ticket = None;
         if queue.has_waiting.load(Ordering::Relaxed) || !self.room.admits(&queue.cost, cost) {
-            ticket = Box::pin(self.calls.unless_closed(self.reserve(&queue, cost)))
-                .await
-                .ok();
+            ticket = Box::pin(self.calls.unless_closed(self.reserve(&queue, cost))).await.ok();
         }
         if self.calls.is_closed() {
             let error = AppendError::NotCommitted(NotCommittedReason::Stopping);
@@ -400,11 +408,7 @@ impl Shared {
         }
         options.conditions.is_large = is_large;
         // This computes checksums, so it must not hold the queue's lock.
-        let content = if is_large {
-            content.into_large()
-        } else {
-            content
-        };
+        let content = if is_large { content.into_large() } else { content };
         let pushed = queue.push(content, options, size, cost, self);
         drop(ticket);
         match pushed {
@@ -424,12 +428,7 @@ impl Shared {
             let batches = &mut *lock(&queue.batches);
             batches.last_ticket += 1;
             batches.waiting.insert(batches.last_ticket, (cost, sender));
-            Ticket {
-                shared: self,
-                queue,
-                number: batches.last_ticket,
-                cost,
-            }
+            Ticket { shared: self, queue, number: batches.last_ticket, cost }
         };
         loop {
             let freed = self.room.freed.notified();
@@ -582,12 +581,8 @@ impl Shared {
     /// that further records are refused and do not go to a new log of that name.
     pub(super) fn on_cluster(&self, cluster: &Cluster) {
         let mut logs = self.logs.write().unwrap_or_else(PoisonError::into_inner);
-        let groups: BTreeSet<GroupId> = cluster
-            .logs
-            .iter()
-            .map(|log| log.group)
-            .chain([CATALOG])
-            .collect();
+        let groups: BTreeSet<GroupId> =
+            cluster.logs.iter().map(|log| log.group).chain([CATALOG]).collect();
         logs.retain(|_, queue| {
             let is_kept = groups.contains(&queue.group)
                 || self.stops_on_failure && lock(&queue.batches).is_used;

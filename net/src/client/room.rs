@@ -20,10 +20,7 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn new(limit: usize) -> Self {
-        Self {
-            limit,
-            ..Self::default()
-        }
+        Self { limit, ..Self::default() }
     }
 
     /// Threads that ask at the same time can each exceed the bounds by one submission.

@@ -115,16 +115,12 @@ impl AsyncWrite for Stream {
 async fn a_discarded_stream_is_reset_only_if_it_has_unsent_bytes() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for is_stuck in [false, true] {
-        let near = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut far, _) = listener.accept().unwrap();
         near.writable().await.unwrap();
         while is_stuck && near.try_write(&[0; 1 << 16]).is_ok() {}
         Stream::Tcp(near).discard();
-        let end = io::copy(&mut far, &mut io::sink())
-            .err()
-            .map(|it| it.kind());
+        let end = io::copy(&mut far, &mut io::sink()).err().map(|it| it.kind());
         assert_eq!(end, is_stuck.then_some(io::ErrorKind::ConnectionReset));
     }
 }

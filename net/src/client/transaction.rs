@@ -37,13 +37,8 @@ impl Client {
             TransactionStep::Commit => Operation::Commit,
             TransactionStep::Abort => Operation::Abort,
         };
-        let sequencing = Sequencing {
-            producer,
-            epoch,
-            sequence: ticket.counter,
-        };
-        self.send_step(log, operation, ticket.token, sequencing)
-            .await
+        let sequencing = Sequencing { producer, epoch, sequence: ticket.counter };
+        self.send_step(log, operation, ticket.token, sequencing).await
     }
 
     /// Aborts a transaction without its coordinator. Does nothing unless exactly this one is open.
@@ -52,13 +47,9 @@ impl Client {
         log: GroupId,
         open: OpenTransaction,
     ) -> Result<(), AppendError> {
-        let sequencing = Sequencing {
-            producer: open.producer,
-            epoch: open.epoch,
-            sequence: open.first_offset,
-        };
-        self.send_step(log, Operation::ForceAbort, 0, sequencing)
-            .await
+        let sequencing =
+            Sequencing { producer: open.producer, epoch: open.epoch, sequence: open.first_offset };
+        self.send_step(log, Operation::ForceAbort, 0, sequencing).await
     }
 
     async fn send_step(
@@ -68,18 +59,13 @@ impl Client {
         token: u64,
         sequencing: Sequencing,
     ) -> Result<(), AppendError> {
-        let mut options = Options {
-            sequencing,
-            ..Options::default()
-        };
+        let mut options = Options { sequencing, ..Options::default() };
         (options.conditions.operation, options.conditions.token) = (operation, token);
         let (shared, cluster) = (self.shared(), self.shared().cluster());
         let at = cluster.logs.binary_search_by_key(&log, |it| it.group);
         let queue = at.ok().and_then(|at| shared.log(&cluster.logs[at].name));
         let queue = queue.filter(|it| it.group == log);
-        let first = shared
-            .submit(queue, Content::Messages(&mut []), options)
-            .await;
+        let first = shared.submit(queue, Content::Messages(&mut []), options).await;
         PendingBatch { first, count: 0 }.await.map(drop)
     }
 }

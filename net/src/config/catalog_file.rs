@@ -27,24 +27,17 @@ const HEADROOM_MIN: usize = 1 << 20;
 
 /// The newer of the intact copies.
 pub(super) fn read(dir: &Path) -> Option<Catalog> {
-    let mut copies: Vec<Vec<u8>> = CATALOG_FILES
-        .iter()
-        .filter_map(|name| fs::read(dir.join(name)).ok())
-        .collect();
+    let mut copies: Vec<Vec<u8>> =
+        CATALOG_FILES.iter().filter_map(|name| fs::read(dir.join(name)).ok()).collect();
     copies.dedup();
-    copies
-        .iter()
-        .filter_map(|bytes| Catalog::decode(bytes))
-        .max_by_key(|it| it.topology().revision)
+    copies.iter().filter_map(|bytes| Catalog::decode(bytes)).max_by_key(|it| it.topology().revision)
 }
 
 /// The copies that should exist and are not intact.
 pub fn damaged_catalog_files(dir: &Path) -> impl Iterator<Item = &'static str> {
     let is_needed = Founding::read(dir).is_ok_and(|it| it.format >= FORMAT_CATALOG);
     let is_intact = |name| fs::read(dir.join(name)).is_ok_and(|bytes| Catalog::is_intact(&bytes));
-    CATALOG_FILES
-        .into_iter()
-        .filter(move |name| is_needed && !is_intact(*name))
+    CATALOG_FILES.into_iter().filter(move |name| is_needed && !is_intact(*name))
 }
 
 /// The identity and the catalog, if both copies are damaged. A start restores one copy from the other.
@@ -55,10 +48,7 @@ pub(crate) fn lost_node_files(dir: &Path) -> io::Result<Vec<&'static str>> {
     }
     let lacks_identity = (identities.iter()).all(|name| Identity::read_file(dir, name).is_err());
     let lacks_catalog = damaged_catalog_files(dir).count() == CATALOG_FILES.len();
-    let lost = [
-        lacks_identity.then_some(IDENTITY_FILE),
-        lacks_catalog.then_some(CATALOG_FILES[0]),
-    ];
+    let lost = [lacks_identity.then_some(IDENTITY_FILE), lacks_catalog.then_some(CATALOG_FILES[0])];
     Ok(lost.into_iter().flatten().collect())
 }
 
@@ -74,11 +64,7 @@ pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
     for (_, name, is_equal) in copies {
         let path = dir.join(name);
         let overwrite = || {
-            let file = File::options()
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .open(&path)?;
+            let file = File::options().write(true).create(true).truncate(false).open(&path)?;
             keep_owner(dir, &file);
             if !is_equal {
                 file.write_all_at(&bytes, 0)?;

@@ -109,10 +109,7 @@ impl Restored {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
                 let name = entry.file_name();
-                match PREFIXES
-                    .iter()
-                    .any(|it| name.to_string_lossy().starts_with(it))
-                {
+                match PREFIXES.iter().any(|it| name.to_string_lossy().starts_with(it)) {
                     true if entry.file_type()?.is_dir() => fs::remove_dir_all(entry.path())?,
                     true => fs::remove_file(entry.path())?,
                     false => {}

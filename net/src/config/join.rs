@@ -39,19 +39,9 @@ pub async fn join(
     create_empty(dir)?;
     // A node that lost its disk has forgotten its votes, so it must not get its old id.
     let id = NodeId(clock::random_u64().max(1));
-    let (name, address, rack) = (
-        node.name.clone(),
-        node.address.clone(),
-        rack.unwrap_or_default().to_owned(),
-    );
-    client
-        .apply(&Change::Register {
-            node: id,
-            name,
-            address,
-            rack,
-        })
-        .await?;
+    let (name, address, rack) =
+        (node.name.clone(), node.address.clone(), rack.unwrap_or_default().to_owned());
+    client.apply(&Change::Register { node: id, name, address, rack }).await?;
     client.refresh().await?;
     let catalog: Catalog = client.query(Request::Local(Local::Snapshot)).await?;
     let cluster = client.cluster();

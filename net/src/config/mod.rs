@@ -151,10 +151,7 @@ pub enum ConfigError {
 impl ConfigError {
     /// A refusal that has no variant of its own, since this released enum cannot grow.
     pub(crate) fn unusable(path: &Path, why: String) -> Self {
-        Self::Io {
-            path: path.to_owned(),
-            error: std::io::Error::other(why),
-        }
+        Self::Io { path: path.to_owned(), error: std::io::Error::other(why) }
     }
 }
 
@@ -169,10 +166,7 @@ impl VoterAddress {
         if check_address(&address).is_ok() && !address.contains(char::is_whitespace) {
             return Ok(());
         }
-        Err(ConfigError::Address {
-            node: self.name.clone(),
-            address: self.address.clone(),
-        })
+        Err(ConfigError::Address { node: self.name.clone(), address: self.address.clone() })
     }
 }
 
@@ -206,10 +200,7 @@ impl IdentityFile {
         parts.extend(self.voters.iter().map(|voter| &voter.name));
         let parts: Vec<&str> = parts.into_iter().map(String::as_str).collect();
         // The salt covers the format, so that a flipped bit cannot claim or hide a feature level.
-        format!(
-            "{:016x}",
-            digest(&parts, 2 + self.format.clamp(2, shards::FORMAT_MAX) as u8)
-        )
+        format!("{:016x}", digest(&parts, 2 + self.format.clamp(2, shards::FORMAT_MAX) as u8))
     }
 
     fn into_text(mut self) -> String {
@@ -250,17 +241,10 @@ impl Layout {
 
     fn check_nodes(&self, count_max: usize) -> Result<(), ConfigError> {
         check_name("cluster", &self.cluster)?;
-        check_names(
-            "voter",
-            self.voters.iter().map(|voter| &voter.name),
-            count_max,
-        )?;
+        check_names("voter", self.voters.iter().map(|voter| &voter.name), count_max)?;
 
         for voter in &self.voters {
-            let port = voter
-                .address
-                .rsplit_once(':')
-                .map(|(_, port)| port.parse::<u16>());
+            let port = voter.address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
             if !matches!(port, Some(Ok(_))) {
                 return Err(ConfigError::Address {
                     node: voter.name.clone(),
@@ -269,11 +253,7 @@ impl Layout {
             }
         }
         if !self.voters.iter().any(|voter| voter.name == self.node) {
-            let voters: Vec<&str> = self
-                .voters
-                .iter()
-                .map(|voter| voter.name.as_str())
-                .collect();
+            let voters: Vec<&str> = self.voters.iter().map(|voter| voter.name.as_str()).collect();
             return Err(ConfigError::NotVoter {
                 node: self.node.clone(),
                 voters: voters.join(", "),
@@ -288,23 +268,15 @@ impl Layout {
         let names = names.chain(self.voters.iter().map(|voter| ("voter", &voter.name)));
         for (what, name) in names.chain([("cluster", &self.cluster)]) {
             if name.starts_with(['.', '-']) {
-                return Err(ConfigError::Name {
-                    what,
-                    name: name.clone(),
-                });
+                return Err(ConfigError::Name { what, name: name.clone() });
             }
         }
         for (at, voter) in self.voters.iter().enumerate() {
             voter.check()?;
             if !voter.address.ends_with(":0")
-                && self.voters[..at]
-                    .iter()
-                    .any(|it| it.address == voter.address)
+                && self.voters[..at].iter().any(|it| it.address == voter.address)
             {
-                return Err(ConfigError::Twice {
-                    what: "address",
-                    name: voter.address.clone(),
-                });
+                return Err(ConfigError::Twice { what: "address", name: voter.address.clone() });
             }
         }
         Ok(())
@@ -339,10 +311,7 @@ fn digest(parts: &[&str], salt: u8) -> u64 {
 fn check_name(what: &'static str, name: &str) -> Result<(), ConfigError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.is_empty() || name.len() > NAME_SIZE_MAX || !name.bytes().all(is_plain) {
-        return Err(ConfigError::Name {
-            what,
-            name: name.to_owned(),
-        });
+        return Err(ConfigError::Name { what, name: name.to_owned() });
     }
     Ok(())
 }
@@ -353,20 +322,13 @@ fn check_names<'a>(
     count_max: usize,
 ) -> Result<(), ConfigError> {
     if names.len() == 0 || names.len() > count_max {
-        return Err(ConfigError::Count {
-            what,
-            count: names.len(),
-            count_max,
-        });
+        return Err(ConfigError::Count { what, count: names.len(), count_max });
     }
     let mut seen = std::collections::BTreeSet::new();
     for name in names {
         check_name(what, name)?;
         if !seen.insert(name) {
-            return Err(ConfigError::Twice {
-                what,
-                name: name.clone(),
-            });
+            return Err(ConfigError::Twice { what, name: name.clone() });
         }
     }
     Ok(())
@@ -408,11 +370,7 @@ pub fn init_founder(
     let (format, logs) = shards::encode(&layout.logs, &placement);
     create_empty(dir)?;
     let file = IdentityFile {
-        format: if has_catalog {
-            shards::FORMAT_MAX
-        } else {
-            format
-        },
+        format: if has_catalog { shards::FORMAT_MAX } else { format },
         cluster: layout.cluster.clone(),
         cluster_id: format!("{:032x}", layout.cluster_id().0),
         node: layout.node.clone(),
@@ -476,10 +434,8 @@ pub fn is_unused(dir: &Path) -> std::io::Result<bool> {
 /// Writes all files of a new directory or none, so that a node cannot start after a failed `init`.
 fn write_new(dir: &Path, identity: &str, catalog: Option<&Catalog>) -> Result<(), ConfigError> {
     let catalog = catalog.map(Catalog::encode);
-    let mut files: Vec<(&str, &[u8])> = catalog
-        .iter()
-        .flat_map(|bytes| CATALOG_FILES.map(|name| (name, &bytes[..])))
-        .collect();
+    let mut files: Vec<(&str, &[u8])> =
+        catalog.iter().flat_map(|bytes| CATALOG_FILES.map(|name| (name, &bytes[..]))).collect();
     files.extend([IDENTITY_COPY_FILE, IDENTITY_FILE].map(|name| (name, identity.as_bytes())));
     for (at, (name, bytes)) in files.iter().enumerate() {
         if let Err(error) = write_durably(dir, name, bytes) {
@@ -488,10 +444,7 @@ fn write_new(dir: &Path, identity: &str, catalog: Option<&Catalog>) -> Result<()
                 let _ = fs::remove_file(dir.join(name));
             }
             let _ = File::open(dir).and_then(|dir| dir.sync_all());
-            return Err(ConfigError::Io {
-                path: dir.to_owned(),
-                error,
-            });
+            return Err(ConfigError::Io { path: dir.to_owned(), error });
         }
     }
     Ok(())
@@ -529,10 +482,7 @@ fn create_dir_durably(dir: &Path) -> std::io::Result<()> {
 /// Writes a small file atomically and durably.
 fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     let temporary = dir.join(format!("{name}.new"));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(&temporary)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).open(&temporary)?;
     keep_owner(dir, &file);
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let named = written.and_then(|()| fs::rename(&temporary, dir.join(name)));
@@ -581,9 +531,7 @@ impl Identity {
                 return Err(ConfigError::unusable(dir, why.into()));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Err(ConfigError::NotInitialised {
-                    path: dir.to_owned(),
-                });
+                return Err(ConfigError::NotInitialised { path: dir.to_owned() });
             }
             Err(error) => return Err(ConfigError::Io { path, error }),
         };
@@ -592,10 +540,7 @@ impl Identity {
 
     /// Parses and validates an identity file. `path` is used in errors.
     fn check(path: &Path, bytes: Vec<u8>) -> Result<Founding, ConfigError> {
-        let damaged = |why: String| ConfigError::Damaged {
-            path: path.to_owned(),
-            why,
-        };
+        let damaged = |why: String| ConfigError::Damaged { path: path.to_owned(), why };
         let text = String::from_utf8(crate::text::narrow(bytes))
             .map_err(|_| damaged("it is not valid UTF-8".into()))?;
         let unparsable = |error: toml::de::Error| {
@@ -613,12 +558,7 @@ impl Identity {
         let sum = file.digest();
         let (logs, placement) = shards::decode(format, file.logs)
             .ok_or_else(|| damaged(format!("logs is not valid in format {format}")))?;
-        let layout = Layout {
-            cluster: file.cluster,
-            node: file.node,
-            voters: file.voters,
-            logs,
-        };
+        let layout = Layout { cluster: file.cluster, node: file.node, voters: file.voters, logs };
         let has_joined = format >= shards::FORMAT_CATALOG && layout.logs.is_empty();
         if has_joined {
             layout.check_nodes(VOTER_COUNT_MAX)?;
@@ -627,9 +567,7 @@ impl Identity {
         }
         // A founder's ids are derived, so a name edited by hand shows here.
         if !has_joined && file.cluster_id != format!("{:032x}", layout.cluster_id().0) {
-            return Err(damaged(
-                "cluster_id does not match the cluster and voter names".into(),
-            ));
+            return Err(damaged("cluster_id does not match the cluster and voter names".into()));
         }
         if !has_joined && file.node_id != format!("{:016x}", layout.node_id(&layout.node).0) {
             return Err(damaged("node_id does not match the node name".into()));
@@ -638,29 +576,23 @@ impl Identity {
             return Err(damaged("checksum mismatch".into()));
         }
         let Ok(incarnation @ 1..) = u64::from_str_radix(&file.incarnation, 16) else {
-            return Err(damaged(
-                "incarnation is not a 64-bit number in hexadecimal".into(),
-            ));
+            return Err(damaged("incarnation is not a 64-bit number in hexadecimal".into()));
         };
-        let (Ok(cluster), Ok(node)) = (
-            u128::from_str_radix(&file.cluster_id, 16),
-            u64::from_str_radix(&file.node_id, 16),
-        ) else {
+        let (Ok(cluster), Ok(node)) =
+            (u128::from_str_radix(&file.cluster_id, 16), u64::from_str_radix(&file.node_id, 16))
+        else {
             return Err(damaged("an id is not a number in hexadecimal".into()));
         };
         let voters = layout.voters.iter().map(|voter| Voter {
-            id: if has_joined {
-                NodeId(node)
-            } else {
-                layout.node_id(&voter.name)
-            },
+            id: if has_joined { NodeId(node) } else { layout.node_id(&voter.name) },
             name: voter.name.clone(),
             address: voter.address.clone(),
         });
-        let logs = layout.logs.iter().zip(1..).map(|(name, group)| LogName {
-            group: GroupId(group),
-            name: name.clone(),
-        });
+        let logs = layout
+            .logs
+            .iter()
+            .zip(1..)
+            .map(|(name, group)| LogName { group: GroupId(group), name: name.clone() });
         let identity = Self {
             cluster: ClusterId(cluster),
             node: NodeId(node),
@@ -670,11 +602,7 @@ impl Identity {
             cluster_name: layout.cluster,
             node_name: layout.node,
         };
-        Ok(Founding {
-            identity,
-            placement,
-            format,
-        })
+        Ok(Founding { identity, placement, format })
     }
 
     /// This node's address in the voter list.

@@ -28,10 +28,7 @@ pub(crate) fn restore_with(
     dir: &Path,
     write: fn(&Path, &str, &[u8]) -> std::io::Result<()>,
 ) -> Result<Option<String>, ConfigError> {
-    let io = |error| ConfigError::Io {
-        path: dir.to_owned(),
-        error,
-    };
+    let io = |error| ConfigError::Io { path: dir.to_owned(), error };
     let own = match Identity::read_file(dir, IDENTITY_FILE) {
         Ok(own) => own,
         Err(error) => {
@@ -107,16 +104,11 @@ fn with_changed_lines(
         | ConfigError::NotInitialised { .. } => return error,
         invalid => invalid.to_string(),
     };
-    let (rejected, valid) = (
-        String::from_utf8_lossy(rejected),
-        String::from_utf8_lossy(valid),
-    );
+    let (rejected, valid) = (String::from_utf8_lossy(rejected), String::from_utf8_lossy(valid));
     let is_new = |line: &str| !line.starts_with('#') && valid.lines().all(|old| old != line);
     let changed = rejected.lines().zip(1..).filter(|(line, _)| is_new(line));
-    let changed: Vec<String> = changed
-        .take(8)
-        .map(|(_, number)| format!("line {number}"))
-        .collect();
+    let changed: Vec<String> =
+        changed.take(8).map(|(_, number)| format!("line {number}")).collect();
     ConfigError::Damaged {
         path: dir.join(IDENTITY_FILE),
         why: if changed.is_empty() {
@@ -173,10 +165,7 @@ impl Identity {
         let pairs = self.voters.iter().zip(&earlier.voters);
         let moved = pairs.filter(|(now, before)| now.address != before.address);
         let moved = moved.map(|(now, before)| {
-            format!(
-                "{} is at {}, was at {}",
-                now.name, now.address, before.address
-            )
+            format!("{} is at {}, was at {}", now.name, now.address, before.address)
         });
         let moved: Vec<String> = moved.collect();
         Some(match moved.is_empty() {
@@ -201,10 +190,7 @@ mod tests {
         let whole = fs::read(home.join(IDENTITY_FILE)).expect("it is there");
         assert_eq!(restore(&home).expect("both files are valid"), None);
         let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
-        for (name, at) in names
-            .iter()
-            .flat_map(|name| (0..whole.len()).map(move |at| (name, at)))
-        {
+        for (name, at) in names.iter().flat_map(|name| (0..whole.len()).map(move |at| (name, at))) {
             let mut damaged = whole.clone();
             damaged[at] ^= 0x10;
             // A flipped byte in an address is indistinguishable from an edit.
@@ -217,10 +203,7 @@ mod tests {
                 continue;
             }
             fs::write(home.join(name), &damaged).expect("writable");
-            assert_eq!(
-                Identity::read(&home).expect("the other file is valid"),
-                identity
-            );
+            assert_eq!(Identity::read(&home).expect("the other file is valid"), identity);
             assert!(restore(&home).expect("the other file is valid").is_some());
             let [first, second] = names.map(|name| fs::read(home.join(name)).expect("there"));
             assert!(first == second, "{name} {at}");
@@ -231,29 +214,20 @@ mod tests {
         }
         for name in names {
             fs::remove_file(home.join(name)).expect("it is there");
-            assert_eq!(
-                Identity::read(&home).expect("the other file is valid"),
-                identity
-            );
+            assert_eq!(Identity::read(&home).expect("the other file is valid"), identity);
             assert!(restore(&home).expect("the other file is valid").is_some());
         }
         // Both files are valid but come from different directories.
         let other = dir.path().join("other");
         init(&other, &layout()).expect("a new directory");
         fs::copy(other.join(IDENTITY_FILE), home.join(IDENTITY_FILE)).expect("it is there");
-        let error = restore(&home)
-            .expect_err("two valid files cannot be reconciled")
-            .to_string();
+        let error = restore(&home).expect_err("two valid files cannot be reconciled").to_string();
         assert!(error.contains("belongs to another directory"), "{error}");
         // Files corrupt at different bytes are merged.
         for name in names {
             fs::write(home.join(name), &whole).expect("writable");
         }
-        let field = |name: &str| {
-            whole
-                .windows(name.len())
-                .position(|at| at == name.as_bytes())
-        };
+        let field = |name: &str| whole.windows(name.len()).position(|at| at == name.as_bytes());
         let [one, two] = ["incarnation", "sum"].map(|name| field(name).expect("a field") + 16);
         for (name, at) in names.iter().zip([one, two]) {
             let mut damaged = whole.clone();
@@ -261,15 +235,8 @@ mod tests {
             fs::write(home.join(name), &damaged).expect("writable");
             assert!(Identity::read_file(&home, name).is_err(), "{name}");
         }
-        assert_eq!(
-            Identity::read(&home).expect("the two files can be merged"),
-            identity
-        );
-        assert!(
-            restore(&home)
-                .expect("the two files can be merged")
-                .is_some()
-        );
+        assert_eq!(Identity::read(&home).expect("the two files can be merged"), identity);
+        assert!(restore(&home).expect("the two files can be merged").is_some());
         assert_eq!(
             names.map(|name| fs::read(home.join(name)).expect("there")),
             [(); 2].map(|()| whole.clone())
@@ -280,10 +247,7 @@ mod tests {
         fs::write(home.join(names[0]), &damaged).expect("writable");
         let moved = String::from_utf8_lossy(&whole).replace(":7402", ":7403");
         fs::write(home.join(names[1]), moved).expect("writable");
-        assert_eq!(
-            Identity::read(&home).expect("the two files can be merged"),
-            identity
-        );
+        assert_eq!(Identity::read(&home).expect("the two files can be merged"), identity);
         for name in names {
             fs::write(home.join(name), "format = 1").expect("writable");
         }

@@ -45,9 +45,7 @@ pub(super) fn decode(format: u32, entries: Vec<String>) -> Option<(Vec<String>, 
     {
         return Some((entries, Placement::SINGLE));
     }
-    let (count, logs) = entries
-        .split_first()
-        .filter(|_| (2..=FORMAT_MAX).contains(&format))?;
+    let (count, logs) = entries.split_first().filter(|_| (2..=FORMAT_MAX).contains(&format))?;
     let (mut names, mut shards) = (Vec::new(), Vec::new());
     for (entry, group) in logs.iter().zip(1..) {
         let (name, shard) = entry.split_once('@')?;

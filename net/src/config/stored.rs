@@ -56,24 +56,14 @@ impl Founding {
             // Starting from the founding state would drop the logs that were created since.
             None => {
                 let why = "both copies are missing, unreadable or damaged; copy this file from a running node";
-                Err(ConfigError::unusable(
-                    &dir.join(CATALOG_FILES[0]),
-                    why.into(),
-                ))
+                Err(ConfigError::unusable(&dir.join(CATALOG_FILES[0]), why.into()))
             }
         }
     }
 
     pub(crate) fn addresses(&self) -> Addresses {
-        let file = self
-            .identity
-            .voters
-            .iter()
-            .map(|voter| (voter.id, voter.address.clone()));
-        Addresses {
-            flags: BTreeMap::new(),
-            file: file.collect(),
-        }
+        let file = self.identity.voters.iter().map(|voter| (voter.id, voter.address.clone()));
+        Addresses { flags: BTreeMap::new(), file: file.collect() }
     }
 
     /// The identity with the nodes and logs of a topology. It lists this node even after its removal.
@@ -84,10 +74,7 @@ impl Founding {
             .retain(|it| it.id == self.identity.node || topology.nodes.contains_key(&it.id));
         let founder_count = identity.voters.len();
         for (id, node) in &topology.nodes {
-            match identity.voters[..founder_count]
-                .iter_mut()
-                .find(|it| it.id == *id)
-            {
+            match identity.voters[..founder_count].iter_mut().find(|it| it.id == *id) {
                 Some(voter) => voter.address.clone_from(&node.address),
                 None => identity.voters.push(Voter {
                     id: *id,
@@ -99,10 +86,7 @@ impl Founding {
         let logs = topology.logs.range(GroupId(1)..);
         identity.logs = logs
             .clone()
-            .map(|(group, log)| LogName {
-                group: *group,
-                name: log.name.clone(),
-            })
+            .map(|(group, log)| LogName { group: *group, name: log.name.clone() })
             .collect();
         let placement = Placement::new(
             topology.shard_count.into(),
@@ -116,10 +100,7 @@ impl Addresses {
     pub(crate) fn of(&self, catalog: &Catalog, node: NodeId) -> Option<String> {
         let member = catalog.topology().nodes.get(&node);
         let announced = &member.or(catalog.former_nodes().get(&node))?.address;
-        let file = self
-            .file
-            .get(&node)
-            .filter(|_| !catalog.has_set_address(node));
+        let file = self.file.get(&node).filter(|_| !catalog.has_set_address(node));
         Some(self.flags.get(&node).or(file).unwrap_or(announced).clone())
     }
 
@@ -146,10 +127,7 @@ pub fn read_topology(dir: &Path) -> Result<Topology, ConfigError> {
 pub(crate) fn raise_format(dir: &Path, level: Level) -> Result<Level, ConfigError> {
     let (format, mut marked) = (format_for(level), Level::LATEST);
     for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
-        let io = |error| ConfigError::Io {
-            path: dir.join(name),
-            error,
-        };
+        let io = |error| ConfigError::Io { path: dir.join(name), error };
         let text = crate::text::read(&dir.join(name)).map_err(io)?;
         let found = Identity::check(&dir.join(name), text.clone().into_bytes())?.format;
         while format_for(marked) > found.max(format) {

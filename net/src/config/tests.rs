@@ -22,10 +22,7 @@ fn an_identity_round_trips() {
     assert_eq!(identity.node_name, "node-2");
     assert_eq!(identity.address(), "127.0.0.1:7402");
     assert_eq!(identity.logs[1].group, GroupId(2));
-    assert!(matches!(
-        init(&home, &layout()),
-        Err(ConfigError::NotEmpty { .. })
-    ));
+    assert!(matches!(init(&home, &layout()), Err(ConfigError::NotEmpty { .. })));
 }
 
 #[test]
@@ -61,28 +58,14 @@ fn an_edited_name_is_rejected_and_an_edited_address_is_accepted() {
     let text = fs::read_to_string(&path).expect("it is there");
     fs::write(&path, text.replace("127.0.0.1:7401", "10.0.0.1:9000")).expect("writable");
     let identity = Identity::read(&home).expect("addresses may change");
-    assert!(
-        identity
-            .voters
-            .iter()
-            .any(|voter| voter.address == "10.0.0.1:9000")
-    );
+    assert!(identity.voters.iter().any(|voter| voter.address == "10.0.0.1:9000"));
     fs::remove_file(home.join(IDENTITY_COPY_FILE)).expect("it is there");
     fs::write(&path, text.replace("harbour", "seaport")).expect("writable");
-    assert!(matches!(
-        Identity::read(&home),
-        Err(ConfigError::Damaged { .. })
-    ));
+    assert!(matches!(Identity::read(&home), Err(ConfigError::Damaged { .. })));
     fs::write(&path, "format = 1").expect("writable");
-    assert!(matches!(
-        Identity::read(&home),
-        Err(ConfigError::Damaged { .. })
-    ));
+    assert!(matches!(Identity::read(&home), Err(ConfigError::Damaged { .. })));
     fs::remove_file(&path).expect("it is there");
-    assert!(matches!(
-        Identity::read(&home),
-        Err(ConfigError::NotInitialised { .. })
-    ));
+    assert!(matches!(Identity::read(&home), Err(ConfigError::NotInitialised { .. })));
 }
 
 #[test]
@@ -91,9 +74,7 @@ fn init_refuses_what_the_command_line_refuses() {
     let bad = |shard_count, change: fn(&mut Layout)| {
         let mut layout = layout();
         change(&mut layout);
-        init_sharded(dir.path(), &layout, shard_count)
-            .unwrap_err()
-            .to_string()
+        init_sharded(dir.path(), &layout, shard_count).unwrap_err().to_string()
     };
     assert_eq!(bad(0, |_| {}), "0 shards: there must be 1 to 64");
     assert_eq!(bad(65, |_| {}), "65 shards: there must be 1 to 64");

@@ -104,10 +104,7 @@ impl Control {
                     self.pull(&address).await;
                 }
             };
-            tokio::join!(
-                self.ask_each(self.all_nodes(), self.comparison(), on_answer),
-                pull
-            );
+            tokio::join!(self.ask_each(self.all_nodes(), self.comparison(), on_answer), pull);
             if attempt == 1 && self.revision() < needed {
                 self.setup.notices.report(format!(
                     "users get no records from this node until it reaches a node with catalog revision {needed}, which has changed their rights"

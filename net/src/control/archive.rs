@@ -36,17 +36,12 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn run_age(&self) -> Option<Duration> {
-        self.joined
-            .get()
-            .map(|(at, age)| age.saturating_add(at.elapsed()))
+        self.joined.get().map(|(at, age)| age.saturating_add(at.elapsed()))
     }
 
     pub(super) async fn find(&self, location: String, path: String, size: u64) -> Option<bool> {
         let (reply, answer) = oneshot::channel();
-        self.searches
-            .get()?
-            .send((location, path, size, reply))
-            .ok()?;
+        self.searches.get()?.send((location, path, size, reply)).ok()?;
         answer.await.ok()?
     }
 }
@@ -54,15 +49,10 @@ impl State {
 /// See [`ArchiveUse::home`](ringwood_core::topology::ArchiveUse::home). No tool copies an inode's number or birth time.
 fn home_of(dir: &Path, address: &str) -> std::io::Result<u32> {
     let dir = dir.metadata()?;
-    let born = dir
-        .created()
-        .ok()
-        .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let born = dir.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let host = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let (inode, born, host) = (dir.ino(), born.unwrap_or_default().as_nanos(), host.trim());
-    Ok(crc32c(
-        format!("{inode} {born} {host} {address}").as_bytes(),
-    ))
+    Ok(crc32c(format!("{inode} {born} {host} {address}").as_bytes()))
 }
 
 impl Control {
@@ -71,10 +61,8 @@ impl Control {
         let mut topology = self.shared.published.subscribe();
         let known =
             topology.wait_for(|it| it.archive.is_some() && it.nodes.contains_key(&self.me()));
-        let address = known
-            .await
-            .map(|it| it.nodes[&self.me()].address.clone())
-            .unwrap_or_default();
+        let address =
+            known.await.map(|it| it.nodes[&self.me()].address.clone()).unwrap_or_default();
         let (home, (peers, calls)) = (self.home_at(&address).await, mpsc::unbounded_channel());
         lock(&self.archive.standing).home = home;
         tokio::join!(
@@ -114,26 +102,18 @@ impl Control {
         self.catch_up().await?;
         let after = self.catalog().require_archive()?.grace.began;
         let voters = self.catalog().topology().logs[&CATALOG].voters.to_vec();
-        let ages = self
-            .ask_all::<Option<Duration>>(voters.clone(), Local::RunAge)
-            .await;
+        let ages = self.ask_all::<Option<Duration>>(voters.clone(), Local::RunAge).await;
         let age = ages.into_values().filter_map(|it| it.ok()?.1).min();
         if age.is_none() {
             // Another node may have only its own clock.
-            let dates = self
-                .shared
-                .clocks
-                .dates(&voters)
-                .filter(|_| voters.contains(&self.me()));
+            let dates = self.shared.clocks.dates(&voters).filter(|_| voters.contains(&self.me()));
             let starting = || CallError::Unavailable("the cluster is starting".into());
             let time = dates.ok_or_else(starting)?.latest.div_ceil(1000);
             let action = Action::Grace(GraceChange::Begin { after, time });
             self.propose(clock::random_u64(), action).await?;
         }
         self.catch_up().await?;
-        self.archive
-            .joined
-            .set(Some((Instant::now(), age.unwrap_or_default())));
+        self.archive.joined.set(Some((Instant::now(), age.unwrap_or_default())));
         lock(&self.archive.standing).run_revision = Some(self.catalog().topology().revision);
         Ok(())
     }
@@ -147,9 +127,7 @@ impl Control {
         loop {
             let _ = self.join_run().await;
             if let Some(change) = due() {
-                let _ = self
-                    .propose(clock::random_u64(), Action::Grace(change))
-                    .await;
+                let _ = self.propose(clock::random_u64(), Action::Grace(change)).await;
             }
             sleep(GRACE_PAUSE).await;
         }
@@ -181,9 +159,8 @@ impl Control {
                     );
                 }
                 Err(error) => {
-                    (self.setup.notices).report(format!(
-                        "cannot start the thread of tiered storage: {error}"
-                    ));
+                    (self.setup.notices)
+                        .report(format!("cannot start the thread of tiered storage: {error}"));
                     sleep(10 * TIMEOUT).await;
                 }
             }
@@ -193,12 +170,7 @@ impl Control {
                 Some(action) => self.propose(clock::random_u64(), action).await.is_ok(),
                 None => self.catch_up().await.is_ok(),
             };
-            if let Some(archive) = self
-                .catalog()
-                .topology()
-                .archive
-                .clone()
-                .filter(|_| is_current)
+            if let Some(archive) = self.catalog().topology().archive.clone().filter(|_| is_current)
             {
                 let _ = reply.send((archive, self.leading.get().is_some()));
             }
@@ -210,10 +182,7 @@ impl Control {
         loop {
             sleep(REPORT_PAUSE).await;
             let topology = self.published();
-            let Some(archive) = topology
-                .archive
-                .as_ref()
-                .filter(|_| topology.level >= Level::V4)
+            let Some(archive) = topology.archive.as_ref().filter(|_| topology.level >= Level::V4)
             else {
                 continue;
             };
@@ -240,18 +209,8 @@ impl Control {
                 continue;
             }
             let needs_report = |it: &Archive| it.needs_report(node, home, is_cut_off);
-            if self
-                .catalog()
-                .topology()
-                .archive
-                .as_ref()
-                .is_some_and(needs_report)
-            {
-                let action = Action::UseArchive {
-                    node,
-                    home,
-                    is_cut_off,
-                };
+            if self.catalog().topology().archive.as_ref().is_some_and(needs_report) {
+                let action = Action::UseArchive { node, home, is_cut_off };
                 if self.propose(clock::random_u64(), action).await.is_err() {
                     sleep(TIMEOUT).await;
                 }
@@ -268,14 +227,10 @@ impl Control {
         } else if archive.lacks_archive(me) {
             return true;
         }
-        let others = self
-            .all_nodes()
-            .into_iter()
-            .filter(|it| *it != me && !archive.lacks_archive(*it));
+        let others =
+            self.all_nodes().into_iter().filter(|it| *it != me && !archive.lacks_archive(*it));
         let request = Local::ProbeArchive(location.clone(), archive.id);
-        let answers = self
-            .ask_all::<Option<String>>(others.collect(), request)
-            .await;
+        let answers = self.ask_all::<Option<String>>(others.collect(), request).await;
         answers.values().any(|it| matches!(it, Ok((_, None))))
     }
 }

@@ -61,10 +61,8 @@ impl Control {
     }
 
     fn cannot_use(&self, node: NodeId, cause: &str, may_be_lost: bool) -> Refusal {
-        let reason = format!(
-            "node {} cannot use the archive: {cause}",
-            self.published().name_of(node)
-        );
+        let reason =
+            format!("node {} cannot use the archive: {cause}", self.published().name_of(node));
         let mut fix = "start all nodes, and give each the same directory, or the AWS_* variables for the bucket".to_owned();
         if may_be_lost {
             fix = format!("{fix}; {IF_LOST}");
@@ -93,21 +91,13 @@ impl Control {
     ) -> Result<(), CallError> {
         let (ends, is_moved) = (self.archived_ends().await, old.location != location);
         let failure = |cause: String| self.cannot_use(self.me(), &cause, !ends.is_empty());
-        let folder = Folder::for_checks(location, old.id, ends.is_empty())
-            .await
-            .map_err(failure)?;
-        let source = if is_moved {
-            Folder::if_present(old).await
-        } else {
-            None
-        };
-        folder
-            .check_objects(&ends, source.as_ref())
-            .await
-            .map_err(|reason| {
-                let fix = format!("copy all contents of the archive there first; {IF_LOST}");
-                Refusal::new(Check::Conflict, reason, fix)
-            })?;
+        let folder =
+            Folder::for_checks(location, old.id, ends.is_empty()).await.map_err(failure)?;
+        let source = if is_moved { Folder::if_present(old).await } else { None };
+        folder.check_objects(&ends, source.as_ref()).await.map_err(|reason| {
+            let fix = format!("copy all contents of the archive there first; {IF_LOST}");
+            Refusal::new(Check::Conflict, reason, fix)
+        })?;
         let is_used = old.claims != [Claim::default()];
         match is_plan {
             true => self.check_new(location, old.id, true).await?,
@@ -153,10 +143,7 @@ impl Control {
     ) -> Result<(), Refusal> {
         let (nodes, request) = (self.all_nodes(), Local::ProbeArchive(location.into(), id));
         let failure = |cause: String| self.cannot_use(self.me(), &cause, false);
-        folder
-            .prepare_probes(&nodes, is_used)
-            .await
-            .map_err(failure)?;
+        folder.prepare_probes(&nodes, is_used).await.map_err(failure)?;
         for (node, answer) in self.ask_all::<Option<String>>(nodes, request).await {
             let cause = match answer {
                 Ok((_, None)) if folder.is_probed_by(node).await.map_err(failure)? => continue,

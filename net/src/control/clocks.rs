@@ -26,10 +26,7 @@ pub struct NodeClocks {
 
 impl NodeClocks {
     pub(super) fn new(me: NodeId) -> Self {
-        Self {
-            me,
-            peers: Arc::default(),
-        }
+        Self { me, peers: Arc::default() }
     }
 
     pub(super) fn merge(&self, clocks: Clocks) {

@@ -100,9 +100,7 @@ impl Control {
             let ask = |nodes: Vec<NodeId>| {
                 let (known, states) = (Arc::clone(answers), self.gossip_states());
                 let vitals = self.ask_each(nodes.clone(), Local::Vitals, move |node, answer| {
-                    let is_doubted = states
-                        .get(&node)
-                        .is_some_and(|it| *it != MemberState::Alive);
+                    let is_doubted = states.get(&node).is_some_and(|it| *it != MemberState::Alive);
                     let mut known = lock(&known);
                     let it = known.entry(node).or_default();
                     it.vitals = answer.ok().map(|(_, vitals)| vitals);
@@ -120,9 +118,7 @@ impl Control {
             *asked_at = Some(Instant::now());
         }
         let answers = lock(answers);
-        let known = answers
-            .iter()
-            .filter_map(|(id, it)| Some((*id, it.vitals?)));
+        let known = answers.iter().filter_map(|(id, it)| Some((*id, it.vitals?)));
         known.collect()
     }
 
@@ -136,9 +132,7 @@ impl Control {
     pub(super) async fn own_obstacles(&self, caller: Caller) -> BTreeSet<Obstacle> {
         let shards = self.setup.shards.observations().await;
         let is_disk_full = shards.iter().any(|it| it.state.is_disk_full)
-            || self
-                .own_disk()
-                .is_some_and(|it| it.available < AVAILABLE_SIZE_MIN);
+            || self.own_disk().is_some_and(|it| it.available < AVAILABLE_SIZE_MIN);
         let is_journal_full = shards.iter().any(|it| it.state.journal_free_bytes == 0);
         let obstacles = [
             is_disk_full.then_some(Obstacle::DiskFull),

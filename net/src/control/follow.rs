@@ -89,11 +89,7 @@ impl Control {
     /// Returns false if a snapshot has moved the position.
     fn apply(&self, records: &[Record]) -> Result<bool, FollowError> {
         for record in records {
-            match self
-                .follower
-                .borrow_mut()
-                .apply(self.me(), record.offset, &record.bytes)?
-            {
+            match self.follower.borrow_mut().apply(self.me(), record.offset, &record.bytes)? {
                 Applied::Nothing => {}
                 Applied::Snapshot => {
                     self.abandon_waiters();
@@ -145,10 +141,7 @@ impl Control {
         let mut is_removal_reported = false;
         loop {
             let topology = self.published();
-            let nodes = topology
-                .nodes
-                .range(cursor..)
-                .chain(topology.nodes.range(..cursor));
+            let nodes = topology.nodes.range(cursor..).chain(topology.nodes.range(..cursor));
             let nodes: Vec<NodeId> = nodes
                 .map(|(id, _)| *id)
                 .filter(|id| *id != self.me())
@@ -187,9 +180,7 @@ impl Control {
     /// Stops the node if another cluster has taken the place of its own. It leaves no marker, because wrong
     /// addresses look the same.
     async fn stop_if_leftover(&self) {
-        let mut answers = self
-            .ask_all::<Option<u64>>(self.all_nodes(), self.comparison())
-            .await;
+        let mut answers = self.ask_all::<Option<u64>>(self.all_nodes(), self.comparison()).await;
         answers.retain(|_, answer| is_foreign(answer));
         let topology = self.published();
         if topology.leaves_no_majority(answers.len()) {
@@ -216,11 +207,7 @@ impl Control {
             .nodes
             .get(&self.me())
             .map_or_else(|| self.own_address(), |it| it.address.clone());
-        Local::Compare {
-            revision: self.revision(),
-            address,
-            lineage: lineage.map(Box::new),
-        }
+        Local::Compare { revision: self.revision(), address, lineage: lineage.map(Box::new) }
     }
 
     pub(super) async fn pull_if_behind(&self, revision: u64, address: &str) {
@@ -251,9 +238,7 @@ impl Control {
             {
                 return Ok(Err(error));
             }
-            channel
-                .call::<Catalog>(&Request::Local(Local::Snapshot))
-                .await
+            channel.call::<Catalog>(&Request::Local(Local::Snapshot)).await
         };
         let Ok(Ok(Ok(catalog))) = progress.watch(5 * TIMEOUT, fetch).await else {
             return;

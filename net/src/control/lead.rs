@@ -60,9 +60,7 @@ impl Control {
     /// Writes the first entry, unless a running founder could not read the new formats.
     async fn found(&self) {
         while !self.catalog().topology().has_catalog() {
-            let answers = self
-                .ask_all::<Option<u64>>(self.all_nodes(), self.comparison())
-                .await;
+            let answers = self.ask_all::<Option<u64>>(self.all_nodes(), self.comparison()).await;
             let is_ready = answers.values().all(|answer| match answer {
                 Ok((_, revision)) => revision.is_some(),
                 Err(error) => error.kind() != ErrorKind::Unsupported,
@@ -76,11 +74,7 @@ impl Control {
         // Any entry gives a restored cluster its epoch and its identity.
         while self.catalog().topology().awaits_epoch() {
             let (node, applied, settled) = (self.me(), 0, Vec::new());
-            let action = Action::Progress {
-                node,
-                applied,
-                settled,
-            };
+            let action = Action::Progress { node, applied, settled };
             if self.propose(clock::random_u64(), action).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
@@ -89,9 +83,7 @@ impl Control {
 
     /// The highest level for which this node and all running founders were initialised.
     async fn founding_level(&self) -> Level {
-        let answers = self
-            .ask_all(self.all_nodes(), Local::MarkLevel(Level::V0))
-            .await;
+        let answers = self.ask_all(self.all_nodes(), Local::MarkLevel(Level::V0)).await;
         let levels = answers.into_values().filter_map(|answer| match answer {
             Ok((_, level)) => Some(level),
             Err(error) => (error.kind() == ErrorKind::InvalidInput).then_some(Level::V1),
@@ -102,8 +94,7 @@ impl Control {
 
     async fn write_snapshots(&self) {
         loop {
-            self.until(|| self.follower.borrow().is_snapshot_due())
-                .await;
+            self.until(|| self.follower.borrow().is_snapshot_due()).await;
             let client = self.client().await;
             let (offset, records) = (self.catalog().offset(), self.catalog().snapshot_records());
             let mut is_complete = true;
@@ -202,11 +193,7 @@ impl Control {
     async fn start_by_itself(&self, healer: &Healer, change: &Change) -> Result<(), CallError> {
         // Mostly there is nothing to do, and a refused change would still be written to the catalog.
         self.plan(change).await?;
-        let me = self
-            .setup
-            .security
-            .dialling()
-            .map_or(Principal::Anonymous, Tls::principal);
+        let me = self.setup.security.dialling().map_or(Principal::Anonymous, Tls::principal);
         let author = Author {
             name: me.author(),
             actor: None,
@@ -217,10 +204,7 @@ impl Control {
             },
         };
         let stamp = self.catalog().stamp(clock::now());
-        let guard = Guard {
-            seen: stamp.seen,
-            deadline: stamp.now.after(REPLACE_TIMEOUT),
-        };
+        let guard = Guard { seen: stamp.seen, deadline: stamp.now.after(REPLACE_TIMEOUT) };
         let changing = self.change(&author, clock::random_u64(), guard, change, None);
         let accepted = changing.await?;
         self.shared.repair_count.fetch_add(1, Ordering::Relaxed);

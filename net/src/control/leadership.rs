@@ -111,21 +111,13 @@ impl LeadershipWatch {
     /// that the node leads. Returns `None` once the node has stopped and every loss is reported.
     /// Cancel safe, and works on any executor.
     pub async fn changes(&mut self) -> Option<Vec<Leadership>> {
-        let current = self
-            .current
-            .wait_for(|led| *led != self.reported)
-            .await
-            .ok()?
-            .clone();
+        let current = self.current.wait_for(|led| *led != self.reported).await.ok()?.clone();
         let before = std::mem::replace(&mut self.reported, current);
         let mut changes = Vec::new();
-        for (these, others, is_leader) in [
-            (&before, &self.reported, false),
-            (&self.reported, &before, true),
-        ] {
-            let changed = these
-                .iter()
-                .filter(|(group, led)| others.get(group) != Some(led));
+        for (these, others, is_leader) in
+            [(&before, &self.reported, false), (&self.reported, &before, true)]
+        {
+            let changed = these.iter().filter(|(group, led)| others.get(group) != Some(led));
             changes.extend(changed.map(|(_, (log, term))| Leadership {
                 log: log.clone(),
                 term: term.0,

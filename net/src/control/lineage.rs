@@ -85,9 +85,7 @@ impl Control {
             era = self.catalog().era();
             let open = self.ask_lineage(nodes).await;
             // Without a recovery, the next refusal brings the peer back.
-            unconfirmed
-                .borrow_mut()
-                .extend(open.into_iter().filter(|_| era > 0));
+            unconfirmed.borrow_mut().extend(open.into_iter().filter(|_| era > 0));
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -97,10 +95,7 @@ impl Control {
         nodes.retain(|it| *it != self.me());
         nodes.extend(self.former_nodes());
         // A recovery that has not started may yet give way, so it stops nobody.
-        let own = self
-            .catalog()
-            .lineage()
-            .filter(|_| !self.catalog().is_detached());
+        let own = self.catalog().lineage().filter(|_| !self.catalog().is_detached());
         let mut open = Vec::new();
         let on_answer = |node, answer: io::Result<(_, Option<Lineage>)>| match answer {
             Ok((_, peer)) if self.catalog().shares_history(peer.as_ref()) => {}
@@ -126,10 +121,7 @@ impl Control {
         let address = |node: &NodeId| self.setup.addresses.of(&catalog, *node);
         let taken = BTreeSet::from_iter(catalog.topology().nodes.keys().map(address));
         let former = catalog.former_nodes().keys();
-        former
-            .filter(|it| !taken.contains(&address(it)))
-            .copied()
-            .collect()
+        former.filter(|it| !taken.contains(&address(it))).copied().collect()
     }
 
     async fn tell_lineage(&self, nodes: Vec<NodeId>, lineage: Option<Lineage>) {

@@ -226,10 +226,7 @@ impl ControlThread {
             // A write in progress holds the directory's lock, and the node's stop waits for that.
             runtime.shutdown_background();
         })?;
-        Ok(Self {
-            shared,
-            running: Some((stop, thread)),
-        })
+        Ok(Self { shared, running: Some((stop, thread)) })
     }
 }
 
@@ -315,16 +312,10 @@ impl Control {
                     spawn_local(async move { reply.send(control.elections(nodes).await) });
                     continue;
                 }
-                ShardEvent::Leadership {
-                    group: CATALOG,
-                    term,
-                    is_leader,
-                } => self.leading.set(is_leader.then_some(term.0)),
-                ShardEvent::Leadership {
-                    group,
-                    term,
-                    is_leader,
-                } => {
+                ShardEvent::Leadership { group: CATALOG, term, is_leader } => {
+                    self.leading.set(is_leader.then_some(term.0))
+                }
+                ShardEvent::Leadership { group, term, is_leader } => {
                     let name = self
                         .catalog()
                         .topology()
@@ -332,9 +323,7 @@ impl Control {
                         .get(&group)
                         .filter(|log| !log.is_kept())
                         .map(|log| log.name.clone());
-                    self.shared
-                        .leaderships
-                        .publish(group, name, term, is_leader);
+                    self.shared.leaderships.publish(group, name, term, is_leader);
                     continue;
                 }
                 ShardEvent::Report(shard, Report::Applied(revision)) => {
@@ -351,8 +340,7 @@ impl Control {
     /// Never ends.
     async fn maintain(self: &Rc<Self>) {
         let use_log = async {
-            self.until(|| self.published().logs.contains_key(&CATALOG))
-                .await;
+            self.until(|| self.published().logs.contains_key(&CATALOG)).await;
             tokio::join!(
                 self.follow(),
                 self.compare(),
@@ -394,24 +382,16 @@ impl Control {
     }
 
     fn gossip_states(&self) -> BTreeMap<NodeId, MemberState> {
-        self.setup
-            .shards
-            .members()
-            .iter()
-            .map(|member| (member.id, member.state))
-            .collect()
+        self.setup.shards.members().iter().map(|member| (member.id, member.state)).collect()
     }
 
     fn notify(&self) {
         self.publish_access();
-        self.stamps
-            .borrow_mut()
-            .record(self.catalog().stamp(clock::now()));
+        self.stamps.borrow_mut().record(self.catalog().stamp(clock::now()));
         self.shared.cleaning.follow(&self.catalog());
         (self.shared.last_backup).store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
-        self.handovers
-            .send_if_modified(|known| std::mem::replace(known, handovers) != handovers);
+        self.handovers.send_if_modified(|known| std::mem::replace(known, handovers) != handovers);
         self.changed.send_replace(());
     }
 

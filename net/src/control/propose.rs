@@ -37,11 +37,7 @@ impl Control {
         // After a recovery, entries may follow only a position that is on disk.
         self.within(self.until(|| self.is_attached())).await?;
         let (waiter, applied) = oneshot::channel();
-        self.waiters
-            .borrow_mut()
-            .entry(id)
-            .or_default()
-            .push(waiter);
+        self.waiters.borrow_mut().entry(id).or_default().push(waiter);
         let append = async {
             match client.append(CATALOG_NAME, record).await {
                 client::Outcome::NotCommitted(NotCommittedReason::DiskFull) => {
@@ -61,9 +57,7 @@ impl Control {
             result = applied => return result.map_err(|_| CallError::Unknown),
             error = append => error,
         };
-        self.waiters
-            .borrow_mut()
-            .retain(|_, waiters| waiters.iter().any(|it| !it.is_closed()));
+        self.waiters.borrow_mut().retain(|_, waiters| waiters.iter().any(|it| !it.is_closed()));
         Err(error)
     }
 
@@ -104,9 +98,7 @@ impl Control {
     }
 
     pub(super) async fn within<T>(&self, future: impl Future<Output = T>) -> Result<T, CallError> {
-        timeout(TIMEOUT, future)
-            .await
-            .map_err(|_| self.unavailable())
+        timeout(TIMEOUT, future).await.map_err(|_| self.unavailable())
     }
 
     /// Why this node cannot follow or store the catalog, if it cannot.

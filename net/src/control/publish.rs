@@ -32,10 +32,7 @@ impl Control {
         while topologies.changed().await.is_ok() {
             let warnings = BTreeSet::from_iter(self.published().logs.values().filter_map(|log| {
                 let warning = in_sync_warning(&log.settings, log.voters.len())?;
-                Some(format!(
-                    "warning: topic {}: {warning}",
-                    log.name.strip_suffix("-0")?
-                ))
+                Some(format!("warning: topic {}: {warning}", log.name.strip_suffix("-0")?))
             }));
             let mut new = warnings.difference(&known);
             for warning in new.by_ref().take(WARNING_COUNT_MAX) {
@@ -71,8 +68,7 @@ impl Control {
                     "this node was removed from the cluster; stop it and delete its directory";
                 self.setup.notices.report(format!("{INFO_LABEL}{text}"));
             }
-            self.until(|| key(self.catalog().topology()) != key(&self.published()))
-                .await;
+            self.until(|| key(self.catalog().topology()) != key(&self.published())).await;
             let catalog = self.catalog().clone();
             self.shared.racks.send_replace(catalog.racks());
             *crate::threading::lock(&self.shared.rack_risks) = catalog.rack_risks().into();
@@ -84,9 +80,7 @@ impl Control {
                 if is_first {
                     config::raise_format(dir, topology.level).map_err(|it| it.to_string())?;
                 }
-                shards
-                    .set_topology(Arc::clone(&topology))
-                    .map_err(|it| it.to_string())?;
+                shards.set_topology(Arc::clone(&topology)).map_err(|it| it.to_string())?;
                 Ok(topology)
             };
             (self.storing_since).update(|it| it.or(Some(Instant::now())));
@@ -154,18 +148,14 @@ impl Control {
             let _lock = shards.hold().ok_or("the node is stopping")?;
             work(&dir, &shards)
         };
-        tokio::task::spawn_blocking(run)
-            .await
-            .map_err(|it| it.to_string())?
+        tokio::task::spawn_blocking(run).await.map_err(|it| it.to_string())?
     }
 
     /// The revision that all shards have durably applied.
     pub(super) fn applied_revision(&self) -> u64 {
         let (applied, published) = (self.applied.borrow(), self.published());
         let of_shard = |shard| applied.get(&ShardId(shard)).copied().unwrap_or(0);
-        (0..published.shard_count)
-            .map(of_shard)
-            .fold(published.revision, u64::min)
+        (0..published.shard_count).map(of_shard).fold(published.revision, u64::min)
     }
 
     /// Commits the reports that a move waits for.
@@ -184,11 +174,8 @@ impl Control {
                 .take(SETTLED_COUNT_MAX)
                 .map(|(group, it)| (*group, *it))
                 .collect();
-            let action = Action::Progress {
-                node: self.me(),
-                applied: self.applied_revision(),
-                settled,
-            };
+            let action =
+                Action::Progress { node: self.me(), applied: self.applied_revision(), settled };
             let _ = self.propose(clock::random_u64(), action).await;
             // Each report makes every node store the catalog, so let a few accumulate.
             sleep(RETRY_PAUSE).await;
@@ -211,12 +198,7 @@ impl Control {
         let address = self.published().nodes.get(&node)?.address.clone();
         let has_moved = !catalog.has_set_address(node)
             && catalog.topology().nodes.get(&node)?.address != address;
-        (is_forced || has_moved || catalog.rack_of(node) != self.setup.rack).then(|| {
-            Action::Announce {
-                node,
-                address,
-                rack: self.setup.rack.clone(),
-            }
-        })
+        (is_forced || has_moved || catalog.rack_of(node) != self.setup.rack)
+            .then(|| Action::Announce { node, address, rack: self.setup.rack.clone() })
     }
 }

@@ -41,10 +41,8 @@ impl Control {
         let result = match serde_json::from_slice(&json) {
             Ok(request) => self.dispatch_unguarded(caller, sender, request, data).await,
             Err(error) => {
-                let reason = format!(
-                    "the node does not understand the request: {:.200}",
-                    error.to_string()
-                );
+                let reason =
+                    format!("the node does not understand the request: {:.200}", error.to_string());
                 Err(Refusal::new(Check::Invalid, reason, "upgrade the node").into())
             }
         };
@@ -69,13 +67,7 @@ impl Control {
         mut request: Request,
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
-        let is_join = matches!(
-            request,
-            Request::Apply {
-                change: Change::Register { .. },
-                ..
-            }
-        );
+        let is_join = matches!(request, Request::Apply { change: Change::Register { .. }, .. });
         let too_old = |release| {
             let reason = "the joining node runs an older release than the cluster";
             let fix = format!("install {release} or later on it");
@@ -94,12 +86,10 @@ impl Control {
         }
         let origin = caller.origin(*id);
         *guard = Some(self.stamps.borrow().guard(clock::now(), origin));
-        self.dispatch(caller, sender, request, data)
-            .await
-            .map_err(|error| {
-                let stamp = self.catalog().stamp(clock::now());
-                self.stamps.borrow_mut().on_failure(stamp, origin, error)
-            })
+        self.dispatch(caller, sender, request, data).await.map_err(|error| {
+            let stamp = self.catalog().stamp(clock::now());
+            self.stamps.borrow_mut().on_failure(stamp, origin, error)
+        })
     }
 
     async fn dispatch(
@@ -110,10 +100,7 @@ impl Control {
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
         let mut actor = Actor::native(Some(&sender), caller.address);
-        if let Request::Apply {
-            kafka_client: Some(client),
-            ..
-        } = &request
+        if let Request::Apply { kafka_client: Some(client), .. } = &request
             && self.catalog().policy().allows(&sender, Need::Node)
         {
             actor = actor.relayed(client);
@@ -128,9 +115,7 @@ impl Control {
         if let Err(CallError::Refused(refusal)) = &result
             && refusal.check == Check::Denied
         {
-            self.setup
-                .security
-                .audit(Kind::Denial, &actor, &refusal.reason);
+            self.setup.security.audit(Kind::Denial, &actor, &refusal.reason);
         }
         result
     }
@@ -174,9 +159,7 @@ impl Control {
             }
             Request::Sizes => {
                 let sizes = self.log_sizes().await.into_iter();
-                encode(&BTreeMap::from_iter(
-                    sizes.map(|(name, it)| (name, it.bytes)),
-                ))
+                encode(&BTreeMap::from_iter(sizes.map(|(name, it)| (name, it.bytes))))
             }
             Request::ArchivedParts => {
                 let sizes = self.log_sizes().await.into_iter();
@@ -210,18 +193,9 @@ impl Control {
             }
             Request::CheckRight(..) => encode(&()),
             Request::Stamp => encode(&self.catalog().stamp(clock::now())),
-            Request::Apply {
-                id,
-                guard: Some(guard),
-                change,
-                if_version,
-                ..
-            } => {
-                let author = Author {
-                    name: principal.author(),
-                    actor: Some(actor),
-                    authorise: &authorise,
-                };
+            Request::Apply { id, guard: Some(guard), change, if_version, .. } => {
+                let author =
+                    Author { name: principal.author(), actor: Some(actor), authorise: &authorise };
                 let before = self.revision();
                 let mut accepted = self.change(&author, id, guard, &change, if_version).await?;
                 let changes_limits =
@@ -245,29 +219,18 @@ impl Control {
             Request::SafeToStop(name) => encode(&self.check_stop(&[name]).await?),
             Request::SafeToStopAll(names) => encode(&self.check_stop(&names).await?),
             Request::BalanceLeaders => {
-                self.ask_all::<()>(self.all_nodes(), Local::BalanceLeaders)
-                    .await;
+                self.ask_all::<()>(self.all_nodes(), Local::BalanceLeaders).await;
                 encode(&())
             }
-            Request::Lease {
-                id,
-                guard: Some(guard),
-                command,
-            } => {
-                let author = Author {
-                    name: None,
-                    actor: None,
-                    authorise: &authorise,
-                };
+            Request::Lease { id, guard: Some(guard), command } => {
+                let author = Author { name: None, actor: None, authorise: &authorise };
                 encode(&self.lease(&author, id, guard, &command).await?)
             }
             Request::Leases => encode(&self.leases(&principal, "").await?),
             Request::LeasesWithPrefix(prefix) => encode(&self.leases(&principal, &prefix).await?),
-            Request::WatchLease {
-                name,
-                offset,
-                until,
-            } => encode(&self.watch_lease(&name, offset, until).await?),
+            Request::WatchLease { name, offset, until } => {
+                encode(&self.watch_lease(&name, offset, until).await?)
+            }
             Request::Local(request) => self.dispatch_local(caller, request, data).await?,
         };
         if !is_write {
@@ -305,37 +268,26 @@ impl Control {
                 }
                 return Ok(encode(&*self.catalog()));
             }
-            Local::Compare {
-                revision,
-                address,
-                lineage,
-            } => {
+            Local::Compare { revision, address, lineage } => {
                 lineage.into_iter().for_each(|it| self.on_lineage(*it));
                 let control = Rc::clone(self);
                 spawn_local(async move { control.pull_if_behind(revision, &address).await });
                 return Ok(encode(
-                    &self
-                        .published()
-                        .logs
-                        .contains_key(&CATALOG)
-                        .then(|| self.revision()),
+                    &self.published().logs.contains_key(&CATALOG).then(|| self.revision()),
                 ));
             }
             Local::AwaitRevision(revision) => self.await_applied(revision).await?,
             Local::EnableCatalog => {
                 self.follower.borrow_mut().enable();
                 self.notify();
-                self.within(self.until(|| self.published().logs.contains_key(&CATALOG)))
-                    .await?;
+                self.within(self.until(|| self.published().logs.contains_key(&CATALOG))).await?;
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::Lineage => return Ok(encode(&self.catalog().lineage())),
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {
-                return Ok(encode(
-                    &archive::probe(&location, id, self.me()).await.err(),
-                ));
+                return Ok(encode(&archive::probe(&location, id, self.me()).await.err()));
             }
             Local::FindMarker(location, id, number) => {
                 return Ok(encode(&archive::find_marker(&location, id, number).await));
@@ -350,9 +302,7 @@ impl Control {
                 let (reply, answer) = oneshot::channel();
                 let command = Command::Import(request, data.slice(data.len().min(1)..), reply);
                 let shard = self.published().logs.get(&request.group).map(|it| it.shard);
-                self.setup
-                    .shards
-                    .command(shard.unwrap_or_default(), command);
+                self.setup.shards.command(shard.unwrap_or_default(), command);
                 return Ok(encode(&answer.await.map_err(|_| CallError::Unknown)?));
             }
             Local::Listener(request) => {
@@ -399,8 +349,7 @@ impl Control {
         if nodes.len() > PARALLEL_COUNT_MAX {
             nodes = vec![self.me()];
         }
-        self.ask_all::<()>(nodes, Local::AwaitRevision(self.revision()))
-            .await;
+        self.ask_all::<()>(nodes, Local::AwaitRevision(self.revision())).await;
     }
 
     async fn operation(&self, id: u64) -> Result<Operation, CallError> {

@@ -50,22 +50,11 @@ async fn ask(
         _ => TIMEOUT,
     };
     // A lineage can stop a node, and a former member's place may have gone to a founder of another cluster.
-    let needs_identity = matches!(
-        request,
-        Local::Compare {
-            lineage: Some(_),
-            ..
-        }
-    );
+    let needs_identity = matches!(request, Local::Compare { lineage: Some(_), .. });
     let is_foreign = |theirs| are_foreign(identity, theirs) || needs_identity && theirs != identity;
     let open = |address: String| {
         let (tls, progress) = (tls.clone(), progress.clone());
-        async move {
-            (
-                Channel::open(&address, cluster, tls, progress).await,
-                address,
-            )
-        }
+        async move { (Channel::open(&address, cluster, tls, progress).await, address) }
     };
     let mut attempts: JoinSet<_> = addresses.into_iter().map(open).collect();
     let ask = async {
@@ -109,10 +98,7 @@ pub(super) fn is_foreign<T>(answer: &io::Result<T>) -> bool {
 
 impl Control {
     fn cluster(&self) -> (ClusterId, u64) {
-        (
-            self.setup.identity.cluster,
-            self.catalog().topology().identity,
-        )
+        (self.setup.identity.cluster, self.catalog().topology().identity)
     }
 
     /// Waits for answers that a request can do without.
@@ -161,13 +147,8 @@ impl Control {
         request: &Local,
         decode: Decoder,
     ) -> Vec<impl Future<Output = (NodeId, io::Result<(String, AnyReply)>)> + use<>> {
-        let gossiped: BTreeMap<_, _> = self
-            .setup
-            .shards
-            .members()
-            .iter()
-            .map(|it| (it.id, it.address))
-            .collect();
+        let gossiped: BTreeMap<_, _> =
+            self.setup.shards.members().iter().map(|it| (it.id, it.address)).collect();
         let is_member = |node: &NodeId| self.catalog().topology().nodes.contains_key(node);
         lock(&self.links.dial_times).retain(|node, _| is_member(node));
         let mut unsent = Vec::new();
@@ -268,10 +249,7 @@ impl Control {
     async fn certificates(&self) -> Health {
         type Vitals = (Option<Disk>, Option<Expiries>);
         let mut health = Health::default();
-        for (node, answer) in self
-            .ask_all::<Vitals>(self.all_nodes(), Local::Vitals)
-            .await
-        {
+        for (node, answer) in self.ask_all::<Vitals>(self.all_nodes(), Local::Vitals).await {
             match answer {
                 Ok((_, (_, expiries))) => {
                     (health.certificates).extend(expiries.and_then(|it| Some((node, it.own.id?))))
@@ -382,34 +360,23 @@ impl Control {
         at_best.obstacles.clear();
         self.catalog().check_stop(names, at_best)?;
         let mut commits: BTreeMap<GroupId, Index> = BTreeMap::new();
-        for replica in answers
-            .values()
-            .flatten()
-            .flat_map(|(_, replicas)| replicas)
-        {
+        for replica in answers.values().flatten().flat_map(|(_, replicas)| replicas) {
             let commit = commits.entry(replica.group).or_default();
             *commit = replica.commit.max(*commit);
         }
         let started = Instant::now();
         loop {
-            for replica in answers
-                .values_mut()
-                .flatten()
-                .flat_map(|(_, replicas)| replicas)
-            {
+            for replica in answers.values_mut().flatten().flat_map(|(_, replicas)| replicas) {
                 // Waiting would not bring back blocks that no replica has.
                 replica.is_healthy &= !replica.is_damaged || replica.has_lost_blocks;
-                replica.is_healthy &= commits
-                    .get(&replica.group)
-                    .is_none_or(|commit| replica.commit >= *commit);
+                replica.is_healthy &=
+                    commits.get(&replica.group).is_none_or(|commit| replica.commit >= *commit);
             }
             let mut health = health_of(&answers, obstacles.clone());
             // A node that lags in the catalog has not even created some of its replicas.
             for (group, log) in &self.catalog().topology().logs {
                 let lacks = |node: &&NodeId| matches!(answers.get(node), Some(Ok((_, held))) if held.binary_search_by_key(group, |it| it.group).is_err());
-                health
-                    .unfit
-                    .extend(log.voters.iter().filter(lacks).map(|node| (*group, *node)));
+                health.unfit.extend(log.voters.iter().filter(lacks).map(|node| (*group, *node)));
             }
             let verdict = self.catalog().check_stop(names, health);
             if verdict.is_ok() || started.elapsed() > TIMEOUT + self.links.distance() {

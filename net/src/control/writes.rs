@@ -46,10 +46,7 @@ impl Control {
                 Ok(Prepared::Decided(outcome)) => Ok((Plan::default(), outcome)),
                 Ok(Prepared::Propose(plan, action)) => {
                     (author.authorise)()?;
-                    let result = self
-                        .commit(author.name.clone(), id, *action)
-                        .await
-                        .map(verdict);
+                    let result = self.commit(author.name.clone(), id, *action).await.map(verdict);
                     if let (Some(actor), Intent::Change(change, ..)) = (author.actor, intent)
                         && matches!(result, Ok(Some(Ok(_))) | Err(CallError::Unknown))
                     {
@@ -65,11 +62,7 @@ impl Control {
             };
             // The earlier result may have been that of another copy, while this one is still on its way.
             let is_in_doubt = attempt > 0 && matches!(result, Err(CallError::Unavailable(_)));
-            return if is_in_doubt {
-                Err(CallError::Unknown)
-            } else {
-                result
-            };
+            return if is_in_doubt { Err(CallError::Unknown) } else { result };
         }
         Err(CallError::Unknown)
     }
@@ -80,14 +73,12 @@ impl Control {
             // The entry was a refusal.
             _ if plan.summary.is_empty() => return,
             Change::Access(changes) => changes.iter().map(ToString::to_string).collect(),
-            Change::Grant { user, grants } => grants
-                .iter()
-                .map(|it| format!("grant {user} {it}"))
-                .collect(),
-            Change::Revoke { user, grants } => grants
-                .iter()
-                .map(|it| format!("revoke from {user} {it}"))
-                .collect(),
+            Change::Grant { user, grants } => {
+                grants.iter().map(|it| format!("grant {user} {it}")).collect()
+            }
+            Change::Revoke { user, grants } => {
+                grants.iter().map(|it| format!("revoke from {user} {it}")).collect()
+            }
             Change::AlterLogs(_, options) | Change::AlterTopic(_, options, _) => {
                 vec![format!("{} {}", plan.summary, serde_json::json!(options))]
             }
@@ -157,10 +148,7 @@ impl Control {
         guard: Guard,
         command: &Command,
     ) -> Result<(Answer, u64), CallError> {
-        match self
-            .write(author, id, guard, Intent::Lease(command))
-            .await?
-        {
+        match self.write(author, id, guard, Intent::Lease(command)).await? {
             (_, Outcome::Lease(answer)) => Ok((answer, self.catalog().offset())),
             _ => Err(CallError::Unknown),
         }
@@ -179,9 +167,7 @@ impl Control {
             self.probe(&mut health).await;
         }
         if *change == Change::Upgrade && self.catalog().topology().level < Level::LATEST {
-            health
-                .down
-                .extend(self.below_latest(Local::LatestLevel).await);
+            health.down.extend(self.below_latest(Local::LatestLevel).await);
         }
         Ok(self.catalog().plan(change, &health)?.0)
     }
@@ -197,8 +183,7 @@ impl Control {
         let plan = self.plan(&Change::Upgrade).await?;
         guard.check_deadline(clock::now())?;
         if !self.catalog().topology().has_catalog() {
-            self.ask_all::<()>(self.all_nodes(), Local::EnableCatalog)
-                .await;
+            self.ask_all::<()>(self.all_nodes(), Local::EnableCatalog).await;
         }
         let started = self.catch_up().await.and(self.started().await);
         started.map_err(|_| CallError::Unknown)?;
@@ -221,11 +206,8 @@ impl Control {
     /// Returns the nodes that answer with a lower level than the latest, or do not know the request.
     async fn below_latest(&self, request: Local) -> BTreeSet<NodeId> {
         let mut answers = self.ask_all::<Level>(self.all_nodes(), request).await;
-        answers.retain(|_, answer| {
-            !answer
-                .as_ref()
-                .is_ok_and(|(_, level)| *level >= Level::LATEST)
-        });
+        answers
+            .retain(|_, answer| !answer.as_ref().is_ok_and(|(_, level)| *level >= Level::LATEST));
         answers.into_keys().collect()
     }
 

@@ -54,10 +54,7 @@ impl fmt::Display for Calibration {
         };
         if self.durable_median == Nanos(0) {
             let device = &self.device;
-            return write!(
-                f,
-                "no space left to measure; using {choice}; device: {device}"
-            );
+            return write!(f, "no space left to measure; using {choice}; device: {device}");
         }
         write!(
             f,
@@ -103,10 +100,7 @@ pub(super) fn measure(
     let mut position = 0;
     for round in 0..WARM_UP_COUNT + SAMPLE_COUNT {
         // Alternate, so that other disk activity affects both modes equally.
-        for (mode, spans) in [WriteMode::Durable, WriteMode::DurableBySync]
-            .iter()
-            .zip(&mut spans)
-        {
+        for (mode, spans) in [WriteMode::Durable, WriteMode::DurableBySync].iter().zip(&mut spans) {
             let span = time_write(&mut ring, file, position, &page, *mode)?;
             let span = span.map_err(|error| DiskError::Io {
                 doing: "calibrating on",
@@ -178,10 +172,7 @@ fn describe_device(file: &impl AsFd) -> String {
     let Some(uevent) = read("uevent") else {
         return format!("{major}:{minor}, not a disk");
     };
-    let name = uevent
-        .lines()
-        .find_map(|line| line.strip_prefix("DEVNAME="))
-        .unwrap_or("?");
+    let name = uevent.lines().find_map(|line| line.strip_prefix("DEVNAME=")).unwrap_or("?");
     let mut text = name.to_owned();
     for (file, label) in [
         ("device/model", "model"),

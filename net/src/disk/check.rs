@@ -70,21 +70,14 @@ fn check(
         // A write in progress looks like damage, but not like the same damage twice.
         let find = || damaged_files(&directory.path, check, node).ok();
         let first = find()?;
-        let again = if first.is_empty() {
-            Vec::new()
-        } else {
-            find()?
-        };
+        let again = if first.is_empty() { Vec::new() } else { find()? };
         let lasting = again.into_iter().filter(|it| first.contains(it));
         damaged.extend(lasting.map(|it| (it.0, false)));
     }
     let spans = found.lost_spans.into_iter();
     let named = spans.map(|it| (shared_path(Name::Shared(it.file)), it));
     let lost_spans = named.map(|(name, span)| (span, name)).collect();
-    Some(FileReport {
-        damaged,
-        lost_spans,
-    })
+    Some(FileReport { damaged, lost_spans })
 }
 
 /// The files that would stop a start, each with the position of its damage.
@@ -121,8 +114,7 @@ fn journal_damage(dir: &Path, node_tag: u32, record: &[u8]) -> io::Result<Option
         let mut bytes = vec![0; size];
         let errno = |it: io::Error| it.raw_os_error().unwrap_or(libc::EIO);
         let read = files[slot as usize].read_exact_at(&mut bytes, position);
-        read.map(|()| bytes.into())
-            .map_err(|it| DiskFault { errno: errno(it) })
+        read.map(|()| bytes.into()).map_err(|it| DiskFault { errno: errno(it) })
     };
     let (recorded, _) = PersistRecord::newest(record, node_tag).unwrap_or_default();
     let result =

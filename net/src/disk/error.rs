@@ -91,13 +91,7 @@ impl DiskError {
     /// Whether the disk is full.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        matches!(
-            self,
-            Self::Io {
-                error: IoError::DiskFull,
-                ..
-            }
-        )
+        matches!(self, Self::Io { error: IoError::DiskFull, .. })
     }
 
     /// The exhausted resource, if the operation can be retried later.
@@ -111,28 +105,16 @@ impl DiskError {
 
     /// Whether the file that failed to open may still exist and be valid.
     pub(crate) fn is_inconclusive(&self) -> bool {
-        let is_denied = matches!(
-            self,
-            Self::Io {
-                error: IoError::Denied,
-                ..
-            }
-        );
+        let is_denied = matches!(self, Self::Io { error: IoError::Denied, .. });
         is_denied || self.shortage().is_some() || matches!(self, Self::Locked { .. })
     }
 
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl Fn(Errno) -> Self {
         move |errno| match errno {
-            Errno::NOENT => Self::Missing {
-                path: path.to_owned(),
-            },
+            Errno::NOENT => Self::Missing { path: path.to_owned() },
             errno => {
                 let error = IoError::of(Family::File, errno.raw_os_error());
-                Self::Io {
-                    doing,
-                    path: path.to_owned(),
-                    error,
-                }
+                Self::Io { doing, path: path.to_owned(), error }
             }
         }
     }

@@ -35,17 +35,8 @@ struct Part {
 
 impl Part {
     /// Reads from the start of the first sector, so that a bad sector affects no other.
-    fn new(
-        Location {
-            file,
-            extents,
-            zeros_from,
-        }: Location,
-    ) -> Self {
-        let (start, end) = (
-            extents[0].start,
-            zeros_from.unwrap_or(extents[extents.len() - 1].end),
-        );
+    fn new(Location { file, extents, zeros_from }: Location) -> Self {
+        let (start, end) = (extents[0].start, zeros_from.unwrap_or(extents[extents.len() - 1].end));
         let position = start - start % SECTOR;
         let relative = |at: u64| (at - position) as usize;
         Self {
@@ -53,10 +44,7 @@ impl Part {
             position,
             progress: SplitRead::new(relative(end)),
             bytes: Bytes::new(),
-            wanted: extents
-                .iter()
-                .map(|it| relative(it.start)..relative(it.end))
-                .collect(),
+            wanted: extents.iter().map(|it| relative(it.start)..relative(it.end)).collect(),
             is_padded: zeros_from.is_some(),
         }
     }
@@ -161,9 +149,7 @@ impl FileRead {
         for range in part.wanted {
             self.rest.start += range.len() as u64;
             let slice = bytes.slice(range.start.min(bytes.len())..range.end.min(bytes.len()));
-            self.result
-                .slices
-                .extend((!slice.is_empty()).then_some(slice));
+            self.result.slices.extend((!slice.is_empty()).then_some(slice));
         }
         if bytes.len() < end {
             self.rest.end = self.rest.start;
@@ -173,11 +159,7 @@ impl FileRead {
     /// Repeats the search for the link's map with the reads so far. Returns the next read that it needs.
     fn find_map(&self) -> Option<Part> {
         // A segment's header is always in its own file.
-        let link = self
-            .overlay
-            .file
-            .link()
-            .filter(|_| self.rest.end > SECTOR)?;
+        let link = self.overlay.file.link().filter(|_| self.rest.end > SECTOR)?;
         if link.map.get().is_some() {
             return None;
         }

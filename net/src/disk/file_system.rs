@@ -93,10 +93,7 @@ pub(super) fn refuse_volatile(fd: &OwnedFd, path: &Path) -> Result<(), DiskError
         RAMFS => "ramfs",
         _ => return Ok(()),
     };
-    Err(DiskError::Volatile {
-        path: path.to_owned(),
-        kind,
-    })
+    Err(DiskError::Volatile { path: path.to_owned(), kind })
 }
 
 /// Whether `syncfs` makes all data and directory entries durable. Some file systems, such as FUSE,
@@ -117,9 +114,7 @@ pub(super) fn check_direct(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {
     match rustix::fs::openat(fd, "lock", flags, Mode::empty()) {
         Ok(_) => {}
         Err(Errno::INVAL) => {
-            return Err(DiskError::NotDirect {
-                path: path.to_owned(),
-            });
+            return Err(DiskError::NotDirect { path: path.to_owned() });
         }
         Err(errno) => return Err(DiskError::io("opening", path)(errno)),
     }
@@ -131,15 +126,10 @@ pub(super) fn check_direct(fd: &OwnedFd, path: &Path) -> Result<(), DiskError> {
     }
     let size = at.stx_dio_offset_align.max(at.stx_dio_mem_align);
     if at.stx_dio_offset_align == 0 {
-        return Err(DiskError::NotDirect {
-            path: path.to_owned(),
-        });
+        return Err(DiskError::NotDirect { path: path.to_owned() });
     }
     if !(SECTOR_SIZE as u64).is_multiple_of(u64::from(size)) {
-        return Err(DiskError::Coarse {
-            path: path.to_owned(),
-            size,
-        });
+        return Err(DiskError::Coarse { path: path.to_owned(), size });
     }
     Ok(())
 }

@@ -351,8 +351,7 @@ impl Files {
     /// Queues the deletion of a group's segments below a number.
     pub(crate) fn remove_segments(&mut self, group: GroupId, below: u32) {
         self.packer.forget(group, below);
-        self.segments
-            .retain(|(of, number), _| *of != group || *number >= below);
+        self.segments.retain(|(of, number), _| *of != group || *number >= below);
         let to_remove = self.to_remove.entry(group).or_default();
         *to_remove = below.max(*to_remove);
         self.removed_below.insert(group, *to_remove);
@@ -472,11 +471,8 @@ impl Files {
     fn cache(&mut self, group: GroupId, number: u32, file: &File) {
         // Exceed the limit if all files are in use. In-flight operations are bounded separately.
         while self.descriptor_count() >= self.open_max && self.close_oldest() {}
-        let segment = Segment {
-            file: file.clone(),
-            used: self.use_count,
-            is_linked: file.link().is_some(),
-        };
+        let segment =
+            Segment { file: file.clone(), used: self.use_count, is_linked: file.link().is_some() };
         self.segments.insert((group, number), segment);
     }
 
@@ -527,9 +523,7 @@ impl Files {
             }
             _ => disk::read(&file, position, size),
         };
-        bytes.map_err(|error| DiskFault {
-            errno: errno_of(error),
-        })
+        bytes.map_err(|error| DiskFault { errno: errno_of(error) })
     }
 
     fn read_with_spans(
@@ -577,9 +571,7 @@ fn start_writer(
     waker: Waker,
 ) -> std::io::Result<Worker<Vec<SegmentWrite>, StoredTogether>> {
     // One batch at a time.
-    Worker::start("segments", 1, waker, move |writes| {
-        directory.store_together(writes)
-    })
+    Worker::start("segments", 1, waker, move |writes| directory.store_together(writes))
 }
 
 /// Starts the worker for segment rebuilds, which are rare and large.
@@ -591,17 +583,9 @@ fn start_rebuilder(
 ) -> std::io::Result<Worker<RebuildRequest, RebuildDone>> {
     // One step at a time, plus a discard, which the shard does not wait for.
     Worker::start("mender", 2, waker, move |request: RebuildRequest| {
-        let RebuildRequest {
-            group,
-            number,
-            step,
-        } = request;
+        let RebuildRequest { group, number, step } = request;
         match step {
-            RebuildStep::Write {
-                write,
-                position,
-                buffer,
-            } => RebuildDone {
+            RebuildStep::Write { write, position, buffer } => RebuildDone {
                 write: Some(write),
                 replaced: None,
                 result: directory.mend_segment(group, number, position, &buffer),

@@ -31,17 +31,12 @@ pub(super) fn lock(fd: &OwnedFd, path: &Path, owner: Owner) -> Result<Lock, Disk
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let lock = rustix::fs::openat(fd, "lock", flags, PRIVATE)
         .map_err(DiskError::io("opening", &lock_path))?;
-    owner
-        .assign(&lock)
-        .map_err(failed("setting the owner of"))?;
+    owner.assign(&lock).map_err(failed("setting the owner of"))?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => {
             let holder = read_holder(&lock);
-            return Err(DiskError::Locked {
-                path: path.to_owned(),
-                holder,
-            });
+            return Err(DiskError::Locked { path: path.to_owned(), holder });
         }
         Err(errno) => return Err(failed("locking")(errno)),
     }

@@ -153,13 +153,7 @@ impl Directory {
         if access == Access::Direct {
             check_direct(&fd, path)?;
         }
-        Ok(Self {
-            path: path.to_owned(),
-            fd,
-            lock,
-            access,
-            owner,
-        })
+        Ok(Self { path: path.to_owned(), fd, lock, access, owner })
     }
 
     /// Opens or creates a subdirectory, under the same lock.
@@ -232,10 +226,7 @@ impl Directory {
     pub fn space(&self) -> Result<Space, DiskError> {
         let at = rustix::fs::fstatvfs(&self.fd)
             .map_err(DiskError::io("querying the file system of", &self.path))?;
-        Ok(Space {
-            free_size: at.f_bavail * at.f_frsize,
-            total_size: at.f_blocks * at.f_frsize,
-        })
+        Ok(Space { free_size: at.f_bavail * at.f_frsize, total_size: at.f_blocks * at.f_frsize })
     }
 
     /// Creates any missing journal files. Each is zero-filled, so that later writes change no
@@ -244,10 +235,7 @@ impl Directory {
     /// # Errors
     /// `Size` if an existing file has another size; `Io`.
     pub fn create_journal(&self, count: u32, size: u64) -> Result<(), DiskError> {
-        assert!(
-            size > 0 && size.is_multiple_of(FILL_SIZE as u64),
-            "whole steps of {FILL_SIZE}"
-        );
+        assert!(size > 0 && size.is_multiple_of(FILL_SIZE as u64), "whole steps of {FILL_SIZE}");
         for slot in 0..count {
             let name = journal_name(slot);
             match self.check_size(&name, size) {
@@ -355,9 +343,7 @@ impl Directory {
         let path = self.path.join(name);
         let temporary = format!("{name}.new");
         let make = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
-        let file = self
-            .open_at(&temporary, make)
-            .map_err(DiskError::io("creating", &path))?;
+        let file = self.open_at(&temporary, make).map_err(DiskError::io("creating", &path))?;
         write_all(&file, contents, 0, &path)?;
         rustix::fs::fsync(&file).map_err(DiskError::io("syncing", &path))?;
         rustix::fs::renameat(&self.fd, &temporary, &self.fd, name)
@@ -382,11 +368,7 @@ impl Directory {
             done += count;
             if done > size_max {
                 let expected = size_max as u64;
-                return Err(DiskError::Size {
-                    path,
-                    found: done as u64,
-                    expected,
-                });
+                return Err(DiskError::Size { path, found: done as u64, expected });
             }
             if count == 0 {
                 contents.truncate(done);
@@ -431,15 +413,7 @@ impl Directory {
         let at = rustix::fs::statat(&self.fd, name, AtFlags::empty())
             .map_err(DiskError::io("reading metadata of", &path))?;
         let found = u64::try_from(at.st_size).unwrap_or(0);
-        if found == expected {
-            Ok(())
-        } else {
-            Err(DiskError::Size {
-                path,
-                found,
-                expected,
-            })
-        }
+        if found == expected { Ok(()) } else { Err(DiskError::Size { path, found, expected }) }
     }
 
     fn create_filled(&self, name: &str, size: u64) -> Result<(), DiskError> {
@@ -580,15 +554,10 @@ fn fill(file: &File, path: &Path, size: u64) -> Result<(), DiskError> {
     let zeros = AlignedBuffer::zeroed(FILL_SIZE);
     let mut done = 0;
     while done < size {
-        let step = usize::try_from(size - done)
-            .unwrap_or(FILL_SIZE)
-            .min(FILL_SIZE);
+        let step = usize::try_from(size - done).unwrap_or(FILL_SIZE).min(FILL_SIZE);
         let count = rustix::io::pwrite(file, &zeros.as_slice()[..step], done)
             .map_err(DiskError::io("filling", path))?;
-        assert!(
-            count.is_multiple_of(SECTOR_SIZE) || !file.is_direct(),
-            "a torn direct write"
-        );
+        assert!(count.is_multiple_of(SECTOR_SIZE) || !file.is_direct(), "a torn direct write");
         done += count as u64;
     }
     sync_file(file, path)

@@ -24,10 +24,7 @@ pub(crate) struct ReadRetry {
 
 impl ReadRetry {
     pub(crate) fn new() -> Self {
-        Self {
-            read_budget: READ_BUDGET,
-            left: STARTUP_BUDGET,
-        }
+        Self { read_budget: READ_BUDGET, left: STARTUP_BUDGET }
     }
 
     /// Retries `read` within the budget, unless the file is missing.
@@ -85,10 +82,8 @@ mod tests {
 
     #[test]
     fn all_reads_share_one_retry_budget() {
-        let mut retry = ReadRetry {
-            read_budget: Duration::from_millis(40),
-            left: Duration::from_millis(60),
-        };
+        let mut retry =
+            ReadRetry { read_budget: Duration::from_millis(40), left: Duration::from_millis(60) };
         let mut count = 0;
         for sector in 0..100 {
             let before = count;
@@ -97,10 +92,7 @@ mod tests {
                 fault(libc::EIO)
             });
             assert_eq!(read, fault(libc::EIO));
-            assert!(
-                sector != 0 || count > before + 1,
-                "the first read is retried"
-            );
+            assert!(sector != 0 || count > before + 1, "the first read is retried");
         }
         assert!(retry.left.is_zero() && count < 110, "{count} reads");
     }

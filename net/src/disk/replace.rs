@@ -53,10 +53,7 @@ impl Directory {
         let [new, mark] = [REPLACEMENT, COMPLETE].map(|it| relative_path(segment.0, segment.1, it));
         let (path, log) = (self.path.join(&new), self.child(&log_name(segment.0))?);
         let file = self.open_at(&new, OFlags::RDONLY);
-        sync_file(
-            &file.map_err(DiskError::io("opening", &path))?.into(),
-            &path,
-        )?;
+        sync_file(&file.map_err(DiskError::io("opening", &path))?.into(), &path)?;
         self.unlink(&mark)?;
         rustix::fs::linkat(&self.fd, new, &self.fd, mark, AtFlags::empty())
             .map_err(DiskError::io("linking", &path))?;
@@ -115,11 +112,7 @@ mod tests {
     fn a_start_installs_only_a_replacement_that_is_marked_as_complete() {
         let (dir, group) = (tempfile::tempdir().unwrap(), GroupId(1));
         let directory = Directory::open(dir.path(), Access::BufferedForDevelopmentOnly).unwrap();
-        let write = |number, byte| {
-            directory
-                .mend_segment(group, number, 0, &[byte; 4096])
-                .unwrap()
-        };
+        let write = |number, byte| directory.mend_segment(group, number, 0, &[byte; 4096]).unwrap();
         for number in 0..3 {
             write(number, 1);
             directory.replace_segment(group, number, false).unwrap();

@@ -102,9 +102,7 @@ impl Directory {
             // The log's directory may be missing too.
             self.child(&log_name(group))?;
         }
-        let file = self
-            .open_at(&name, flags)
-            .map_err(DiskError::io("opening", &path))?;
+        let file = self.open_at(&name, flags).map_err(DiskError::io("opening", &path))?;
         write_all(&file, bytes, position, &path)
     }
 
@@ -181,10 +179,7 @@ impl Directory {
     /// # Errors
     /// `Io`.
     pub fn groups(&self) -> Result<Vec<GroupId>, DiskError> {
-        Ok(numbers(&self.fd, &self.path, "log-", "")?
-            .into_iter()
-            .map(GroupId)
-            .collect())
+        Ok(numbers(&self.fd, &self.path, "log-", "")?.into_iter().map(GroupId).collect())
     }
 
     /// The segments of `group`, in order; none where it has no directory.

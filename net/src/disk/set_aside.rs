@@ -96,9 +96,7 @@ pub fn set_aside_segments(shard: &Path, segment: Segment) -> Vec<PathBuf> {
 fn segment_entries(shard: &Path) -> impl Iterator<Item = (Segment, PathBuf)> + use<> {
     let all = list(&shard.join(SET_ASIDE_DIRECTORY)).into_iter();
     all.filter_map(|entry| {
-        let (group, number) = label_of(&entry)
-            .strip_prefix("log-")?
-            .split_once("-segment-")?;
+        let (group, number) = label_of(&entry).strip_prefix("log-")?.split_once("-segment-")?;
         let segment = (GroupId(group.parse().ok()?), number.parse().ok()?);
         Some((segment, entry))
     })
@@ -267,11 +265,7 @@ impl Entry<'_> {
             self.link(&from.join(&name), name.as_ref())?;
         }
         let own = shared_path(Name::Segment(segment));
-        let names = [
-            shared_path(Name::Map(segment)),
-            own.clone() + LINK_SUFFIX,
-            own,
-        ];
+        let names = [shared_path(Name::Map(segment)), own.clone() + LINK_SUFFIX, own];
         (names.iter()).try_for_each(|it| self.link(&source.join(it), it.as_ref()))
     }
 }
@@ -358,15 +352,10 @@ impl Directory {
         let is_changed = |(_, entry): &(Segment, PathBuf)| {
             let marked_at = entry.metadata().and_then(|it| it.modified()).ok();
             let mut is_changed = false;
-            walk(entry, &mut |it| {
-                is_changed |= it.modified().ok() > marked_at
-            });
+            walk(entry, &mut |it| is_changed |= it.modified().ok() > marked_at);
             is_changed
         };
-        Ok(segment_entries(&self.path)
-            .filter(is_changed)
-            .map(|it| it.0)
-            .collect())
+        Ok(segment_entries(&self.path).filter(is_changed).map(|it| it.0).collect())
     }
 
     /// Call it before a shared file loses any bytes. An operator may have put it back while the node ran.

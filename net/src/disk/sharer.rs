@@ -87,11 +87,9 @@ impl Sharer {
                 shared.on_journal_replaced();
                 Done::Replaced(slot, result)
             }
-            Request::Fill {
-                slot,
-                position,
-                size,
-            } => Done::Filled(slot, directory.fill_spare(slot, position, size)),
+            Request::Fill { slot, position, size } => {
+                Done::Filled(slot, directory.fill_spare(slot, position, size))
+            }
         };
         Ok(Self {
             // The segment writes, those that are being gathered, and one request of each other kind.
@@ -127,11 +125,7 @@ impl Sharer {
             && let Some(size) = pace(JOURNAL_FILE_SIZE - position)
         {
             self.is_filling = true;
-            self.worker.submit(Request::Fill {
-                slot,
-                position,
-                size,
-            });
+            self.worker.submit(Request::Fill { slot, position, size });
         }
     }
 
@@ -160,9 +154,7 @@ impl Sharer {
     pub(super) fn take_done(&mut self, now: Nanos) -> Option<Done> {
         let done = self.worker.take()?;
         match &done {
-            Done::Shared {
-                share, is_linked, ..
-            } => {
+            Done::Shared { share, is_linked, .. } => {
                 self.is_linked[share.ring_position as usize] = *is_linked;
                 self.filled_sizes[share.ring_position as usize] = 0;
             }

@@ -22,11 +22,7 @@ pub(crate) struct SplitRead {
 
 impl SplitRead {
     pub(crate) fn new(size: usize) -> Self {
-        Self {
-            done: BytesMut::new(),
-            bad_size: 0,
-            left: vec![size],
-        }
+        Self { done: BytesMut::new(), bad_size: 0, left: vec![size] }
     }
 
     /// The next part's relative offset and size.
@@ -166,11 +162,7 @@ mod tests {
             let (found, _) = read(8 * SECTOR_SIZE, file_size, &[2]);
             // The length of an unreadable last sector is unknown.
             let is_within = (2 * SECTOR_SIZE + 1..3 * SECTOR_SIZE).contains(&file_size);
-            let size = if is_within {
-                3 * SECTOR_SIZE
-            } else {
-                file_size
-            };
+            let size = if is_within { 3 * SECTOR_SIZE } else { file_size };
             assert!(found == expected(size, &[2]), "{file_size}");
         }
     }
@@ -180,10 +172,7 @@ mod tests {
         let size = 256 * SECTOR_SIZE;
         let all: Vec<usize> = (0..256).collect();
         let (found, failed_count) = read(size, usize::MAX, &all);
-        assert!(
-            found.is_empty(),
-            "a wholly unreadable range returns nothing"
-        );
+        assert!(found.is_empty(), "a wholly unreadable range returns nothing");
         assert!(failed_count < 30, "{failed_count}");
         // The read stops after too many bad sectors.
         let (found, _) = read(size, usize::MAX, &all[1..20]);

@@ -166,10 +166,7 @@ impl Directory {
             rustix::fs::fstat(&file).map_err(failed())
         };
         let before = stat()?;
-        let is_name = |name: String| {
-            self.stat(&name)
-                .map(|it| identity(&it) == identity(&before))
-        };
+        let is_name = |name: String| self.stat(&name).map(|it| identity(&it) == identity(&before));
         // The order matters. A file that has left the journal gets no new names, so the segments that have
         // one at the end had it when the names were counted, and when their maps were read.
         for slot in 0..JOURNAL_FILE_COUNT {
@@ -184,10 +181,7 @@ impl Directory {
             is_known &= map.is_some() && is_name(link_name(segment))?;
             needed.extend(map.iter().flat_map(ExtentMap::sources));
         }
-        for hole in holes(needed, HOLE_SIZE_MIN)
-            .into_iter()
-            .filter(|_| is_known)
-        {
+        for hole in holes(needed, HOLE_SIZE_MIN).into_iter().filter(|_| is_known) {
             let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             may_be_interrupted();
             rustix::fs::fallocate(&file, mode, hole.start, hole.end - hole.start)
@@ -200,10 +194,7 @@ impl Directory {
     fn read_map(&self, (group, number): (GroupId, u32)) -> Result<Option<ExtentMap>, DiskError> {
         let name = relative_path(group, number, "");
         may_be_interrupted();
-        let opened = self.open_at(
-            &name,
-            OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags(),
-        );
+        let opened = self.open_at(&name, OFlags::RDONLY | OFlags::NONBLOCK | self.access.flags());
         let file = File::from(opened.map_err(DiskError::io("opening", &self.path.join(name)))?);
         let read = |position, size| read_around_errors(&file, position, size).unwrap_or_default();
         Ok(ExtentMap::find(read))
@@ -276,9 +267,7 @@ mod tests {
             }
             let mut state = seed;
             let mut below = |limit: usize| {
-                state = state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) as usize % limit
             };
             let (mut maps, mut blocks) = <([ExtentMap; 3], [Vec<u8>; 3])>::default();
@@ -295,11 +284,7 @@ mod tests {
             for (group, map) in (0..).map(GroupId).zip(maps) {
                 link_segment(&directory, group, &map);
             }
-            Self {
-                directory,
-                blocks,
-                home,
-            }
+            Self { directory, blocks, home }
         }
 
         fn delete(&self, group: u32) {

@@ -42,24 +42,12 @@ fn directory(temp: &TempDir) -> Directory {
 fn opening_creates_nothing() {
     let temp = TempDir::new("missing");
     let refused = Directory::open(&temp.0, Access::default());
-    assert!(
-        matches!(refused, Err(DiskError::Missing { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(DiskError::Missing { .. })), "{refused:?}");
     assert!(!temp.0.exists());
     let directory = directory(&temp);
-    assert!(matches!(
-        directory.open_journal(1, FILE_SIZE),
-        Err(DiskError::Missing { .. })
-    ));
-    assert!(matches!(
-        directory.open_segment(GroupId(1), 0),
-        Err(DiskError::Missing { .. })
-    ));
-    assert!(matches!(
-        directory.read_small("identity", 10),
-        Err(DiskError::Missing { .. })
-    ));
+    assert!(matches!(directory.open_journal(1, FILE_SIZE), Err(DiskError::Missing { .. })));
+    assert!(matches!(directory.open_segment(GroupId(1), 0), Err(DiskError::Missing { .. })));
+    assert!(matches!(directory.read_small("identity", 10), Err(DiskError::Missing { .. })));
 }
 
 #[test]
@@ -69,9 +57,7 @@ fn a_locked_directory_is_refused_with_the_holders_pid() {
     let child = first.child("shard-0").unwrap();
     for first in [Some(first), None] {
         let refused = Directory::open(&temp.0, child.access());
-        let Err(DiskError::Locked { holder, .. }) = refused else {
-            panic!("{refused:?}")
-        };
+        let Err(DiskError::Locked { holder, .. }) = refused else { panic!("{refused:?}") };
         assert_eq!(holder, Some(std::process::id()));
         drop(first);
     }
@@ -87,11 +73,7 @@ fn tmpfs_is_refused_without_buffered_io() {
         Err(DiskError::Volatile { kind: "tmpfs", .. }) => {}
         other => return skip(format!("needs a tmpfs at /dev/shm: {other:?}")),
     }
-    assert_eq!(
-        std::fs::read_dir(&temp.0).unwrap().count(),
-        0,
-        "nothing was changed"
-    );
+    assert_eq!(std::fs::read_dir(&temp.0).unwrap().count(), 0, "nothing was changed");
     let directory = Directory::open(&temp.0, Access::BufferedForDevelopmentOnly).unwrap();
     directory.create_journal(1, FILE_SIZE).unwrap();
     directory.calibrate().unwrap();
@@ -119,19 +101,9 @@ fn journal_files_are_created_once_and_partial_ones_are_replaced() {
         directory.create_journal(2, FILE_SIZE).unwrap_err(),
         directory.open_journal(2, FILE_SIZE).unwrap_err(),
     ] {
-        assert!(matches!(
-            refused,
-            DiskError::Size {
-                found: 4096,
-                expected: FILE_SIZE,
-                ..
-            }
-        ));
+        assert!(matches!(refused, DiskError::Size { found: 4096, expected: FILE_SIZE, .. }));
     }
-    assert_eq!(
-        std::fs::read(temp.0.join("journal-0")).unwrap(),
-        vec![7; 4096]
-    );
+    assert_eq!(std::fs::read(temp.0.join("journal-0")).unwrap(), vec![7; 4096]);
 }
 
 #[test]
@@ -148,34 +120,20 @@ fn direct_writes_are_visible_to_ring_and_blocking_reads() {
     let mut run = AlignedBuffer::zeroed(1 << 20);
     crate::clock::fill_random(run.as_mut_slice());
     let run = run.into_bytes(1 << 20);
-    for mode in [
-        WriteMode::Plain,
-        WriteMode::Durable,
-        WriteMode::DurableBySync,
-    ] {
-        let pieces = [
-            run.slice(..4096),
-            run.slice(4096..65536),
-            run.slice(65536..),
-        ];
+    for mode in [WriteMode::Plain, WriteMode::Durable, WriteMode::DurableBySync] {
+        let pieces = [run.slice(..4096), run.slice(4096..65536), run.slice(65536..)];
         ring.write(Token(1), &file, 8192, pieces, mode);
         ring.read(Token(2), &file, 0, 4096);
         let mut completions = Vec::new();
         while ring.in_flight() > 0 {
             ring.submit_and_wait(None, &mut completions).unwrap();
         }
-        assert!(
-            completions
-                .iter()
-                .all(|completion| completion.result.is_ok())
-        );
+        assert!(completions.iter().all(|completion| completion.result.is_ok()));
         assert_eq!(read(&file, 8192, 1 << 20).unwrap(), run);
         ring.read(Token(3), &file, 8192 + 4096, 100_000);
         completions.clear();
         ring.submit_and_wait(None, &mut completions).unwrap();
-        let Ok(Outcome::Read(bytes)) = &completions[0].result else {
-            panic!("{completions:?}")
-        };
+        let Ok(Outcome::Read(bytes)) = &completions[0].result else { panic!("{completions:?}") };
         assert_eq!(*bytes, run[4096..104_096]);
     }
 }
@@ -214,10 +172,7 @@ fn store(directory: &Directory, segments: &[(u32, u32)], position: u64) -> Vec<u
     let writes = writes.map(|(group, number)| sector(*group, *number, position));
     let stored = directory.store_together(writes.collect());
     stored.synced.unwrap();
-    let sizes = stored
-        .writes
-        .into_iter()
-        .map(|write| size(&write.result.unwrap()));
+    let sizes = stored.writes.into_iter().map(|write| size(&write.result.unwrap()));
     sizes.map(Result::unwrap).collect()
 }
 
@@ -226,10 +181,7 @@ fn segments_are_found_again_in_order() {
     let temp = TempDir::new("segments");
     let directory = directory(&temp);
     assert!(directory.segments(GroupId(3)).unwrap().is_empty());
-    assert_eq!(
-        store(&directory, &[(3, 12), (3, 0), (3, 1), (0, 5)], 0),
-        [4096; 4]
-    );
+    assert_eq!(store(&directory, &[(3, 12), (3, 0), (3, 1), (0, 5)], 0), [4096; 4]);
     std::fs::write(temp.0.join("log-3/segment-x"), b"not ours").unwrap();
     assert_eq!(directory.groups().unwrap(), [GroupId(0), GroupId(3)]);
     assert_eq!(directory.segments(GroupId(3)).unwrap(), [0, 1, 12]);
@@ -257,11 +209,7 @@ fn a_failed_write_does_not_fail_its_batch() {
     let writes = [7, 99, 8].map(|group| sector(group, 0, 4096));
     let stored = directory.store_together(writes.into());
     stored.synced.unwrap();
-    let failed: Vec<bool> = stored
-        .writes
-        .iter()
-        .map(|write| write.result.is_err())
-        .collect();
+    let failed: Vec<bool> = stored.writes.iter().map(|write| write.result.is_err()).collect();
     assert_eq!(failed, [false, true, false]);
 }
 
@@ -285,16 +233,11 @@ fn a_truncated_persist_record_is_recreated() {
 fn a_small_file_is_replaced_atomically() {
     let temp = TempDir::new("small");
     let directory = directory(&temp);
-    directory
-        .replace_small("identity", b"first and longer")
-        .unwrap();
+    directory.replace_small("identity", b"first and longer").unwrap();
     directory.replace_small("identity", b"second").unwrap();
     assert_eq!(directory.read_small("identity", 6).unwrap(), b"second");
     let refused = directory.read_small("identity", 5);
-    assert!(
-        matches!(refused, Err(DiskError::Size { .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(DiskError::Size { .. })), "{refused:?}");
 }
 
 #[test]
@@ -304,10 +247,7 @@ fn calibration_chooses_by_measurement_and_leaves_no_file() {
     let calibration = directory.calibrate().unwrap();
     println!("{calibration}");
     let is_clearly_quicker = calibration.by_sync_median.0 * 5 <= calibration.durable_median.0 * 4;
-    assert_eq!(
-        calibration.mode == WriteMode::DurableBySync,
-        is_clearly_quicker
-    );
+    assert_eq!(calibration.mode == WriteMode::DurableBySync, is_clearly_quicker);
     assert!(calibration.durable_median.0 > 0);
     assert!(!temp.0.join("calibration").exists());
     let space = directory.space().unwrap();

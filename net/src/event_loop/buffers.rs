@@ -75,9 +75,8 @@ impl Buffers {
     /// The limit of a shard's cache that has `size` bytes.
     fn cache_limit(&self, size: u64, headroom: Option<isize>) -> usize {
         let part = |it: isize| it / self.shard_count.cast_signed();
-        let limit = headroom.map_or(usize::MAX, |it| {
-            (size as usize).saturating_add_signed(part(it))
-        });
+        let limit =
+            headroom.map_or(usize::MAX, |it| (size as usize).saturating_add_signed(part(it)));
         (limit.min(self.cache_size / self.shard_count)).max(Shape::STANDARD.read_cache_size_min())
     }
 }
@@ -112,20 +111,11 @@ impl EventLoop {
                 Done::Freed => {}
                 Done::Checked(headroom) => {
                     self.buffers.check_at = Some(now.after(CHECK_INTERVAL));
-                    self.tell(
-                        now,
-                        Event::ReadCacheSize(self.buffers.cache_limit(size, headroom)),
-                    );
+                    self.tell(now, Event::ReadCacheSize(self.buffers.cache_limit(size, headroom)));
                 }
             }
         }
-        let Buffers {
-            worker,
-            tasks,
-            regions,
-            check_at,
-            ..
-        } = &mut self.buffers;
+        let Buffers { worker, tasks, regions, check_at, .. } = &mut self.buffers;
         if self.shard.memory().count() > regions.len()
             && let Some(region) = self.shard.memory().find(|it| !regions.contains(it))
         {

@@ -37,10 +37,7 @@ impl EventLoop {
         }
         for id in self.peers.ids() {
             let link = self.peers.link(id);
-            let server = link
-                .socket()
-                .and(link.tls.as_ref())
-                .and_then(|it| it.server);
+            let server = link.socket().and(link.tls.as_ref()).and_then(|it| it.server);
             if server.is_some_and(|it| policy.is_revoked(it)) {
                 self.drop_link(now, id, None);
             }

@@ -127,11 +127,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// The connection that sent the write with this id, and the time of its handshake.
     pub(crate) fn origin(self, id: u64) -> Origin {
-        Origin {
-            id,
-            connection: (self.shard.0, self.connection.0),
-            greeted_at: self.greeting.at,
-        }
+        Origin { id, connection: (self.shard.0, self.connection.0), greeted_at: self.greeting.at }
     }
 }
 
@@ -181,14 +177,7 @@ impl ControlLink {
         }
         self.events
             .send(ShardEvent::Call(
-                Caller {
-                    shard,
-                    certificate,
-                    connection,
-                    address,
-                    greeting,
-                    size,
-                },
+                Caller { shard, certificate, connection, address, greeting, size },
                 principal,
                 call,
             ))
@@ -268,8 +257,7 @@ impl EventLoop {
     pub(crate) fn follow_topology(&mut self, now: Nanos, topology: &Arc<Topology>) {
         self.update_guard(Arc::clone(topology));
         self.router.set_placement(Placement::of(topology));
-        self.connections
-            .set_shard_count(topology.shard_count.into());
+        self.connections.set_shard_count(topology.shard_count.into());
         self.divide_cache(now, topology.shard_count.into());
         self.notices.set_nodes(topology.nodes.clone());
         let nodes = self.shard.query().linked_nodes();
@@ -319,11 +307,9 @@ impl EventLoop {
             Request::SetAside => link.send(ShardEvent::SetAside),
             Request::Exclude(why) => link.send(ShardEvent::Excluded(why)),
             Request::Clocks(clocks) => link.send(ShardEvent::Clocks(*clocks)),
-            Request::Leadership(group, term, is_leader) => link.send(ShardEvent::Leadership {
-                group,
-                term,
-                is_leader,
-            }),
+            Request::Leadership(group, term, is_leader) => {
+                link.send(ShardEvent::Leadership { group, term, is_leader })
+            }
         }
     }
 }
@@ -345,10 +331,7 @@ mod tests {
                         None,
                         None,
                         Principal::Anonymous,
-                        Call {
-                            request,
-                            body: vec![0; size],
-                        },
+                        Call { request, body: vec![0; size] },
                     )
                     .is_ok()
                 })
@@ -357,10 +340,7 @@ mod tests {
         assert_eq!(fill(&mut link, 1, 0), CALL_COUNT_MAX);
         assert_eq!(fill(&mut link, 2, 1 << 20), 30);
         fill(&mut link, 3, 0);
-        let call = Call {
-            request: 0,
-            body: vec![0; 1 << 20],
-        };
+        let call = Call { request: 0, body: vec![0; 1 << 20] };
         let node = Principal::Node("n1".into());
         assert_eq!(
             link.forward(ConnectionId(4), Greeting::default(), None, None, node, call),

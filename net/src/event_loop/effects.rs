@@ -32,8 +32,7 @@ impl EventLoop {
             self.files.store_next();
             self.files.packer.advance(now);
         }
-        self.router
-            .flush(|to, envelope| self.mesh.send(to, envelope));
+        self.router.flush(|to, envelope| self.mesh.send(to, envelope));
         self.connections.regulate(now, &self.router, &mut self.ring);
         self.send_replies(now);
         self.send_to_peers(now);
@@ -56,11 +55,7 @@ impl EventLoop {
                     link.send(now, frame);
                 }
             }
-            Effect::Reply {
-                connection,
-                frame,
-                or_busy,
-            } => {
+            Effect::Reply { connection, frame, or_busy } => {
                 let frame = match frame.payload.is_empty() {
                     true => Some(frame),
                     false => self.screen(now, connection, frame, or_busy),
@@ -100,61 +95,33 @@ impl EventLoop {
                 self.ring.write(token, file, position, [sector], mode);
                 self.writes_in_flight += 1;
             }
-            Effect::SegmentWrite {
-                write,
-                group,
-                number,
-                position,
-                buffer,
-            } => self.write_segment(now, write, (group, number), position, buffer)?,
-            Effect::SegmentMend {
-                write,
-                group,
-                number,
-                position,
-                buffer,
-            } => self.files.rebuild(RebuildRequest {
-                group,
-                number,
-                step: RebuildStep::Write {
-                    write,
-                    position,
-                    buffer,
-                },
-            }),
-            Effect::SegmentDiscard { group, number } => self.files.rebuild(RebuildRequest {
-                group,
-                number,
-                step: RebuildStep::Discard,
-            }),
-            Effect::SegmentReplace {
-                write,
-                group,
-                number,
-                keeps_old,
-            } => self.files.rebuild(RebuildRequest {
-                group,
-                number,
-                step: RebuildStep::Replace { write, keeps_old },
-            }),
+            Effect::SegmentWrite { write, group, number, position, buffer } => {
+                self.write_segment(now, write, (group, number), position, buffer)?
+            }
+            Effect::SegmentMend { write, group, number, position, buffer } => {
+                self.files.rebuild(RebuildRequest {
+                    group,
+                    number,
+                    step: RebuildStep::Write { write, position, buffer },
+                })
+            }
+            Effect::SegmentDiscard { group, number } => {
+                self.files.rebuild(RebuildRequest { group, number, step: RebuildStep::Discard })
+            }
+            Effect::SegmentReplace { write, group, number, keeps_old } => {
+                self.files.rebuild(RebuildRequest {
+                    group,
+                    number,
+                    step: RebuildStep::Replace { write, keeps_old },
+                })
+            }
             Effect::Notice(text) => self.notices.report(text),
             Effect::SegmentRemove { group, below } if !self.shard.query().has_replica(group) => {
                 self.files.remove_replica(group, below)
             }
             Effect::SegmentRemove { group, below } => self.files.remove_segments(group, below),
-            Effect::Load {
-                load,
-                source,
-                position,
-                size,
-            } => {
-                let read = Read {
-                    load,
-                    source,
-                    position,
-                    size,
-                    has_gathered: false,
-                };
+            Effect::Load { load, source, position, size } => {
+                let read = Read { load, source, position, size, has_gathered: false };
                 self.upkeep_at = Nanos(0);
                 self.read(now, read);
             }
@@ -172,13 +139,7 @@ impl EventLoop {
     }
 
     fn send_replies(&mut self, now: Nanos) {
-        let Self {
-            connections,
-            ring,
-            batch,
-            sent_pipes,
-            ..
-        } = self;
+        let Self { connections, ring, batch, sent_pipes, .. } = self;
         if !connections.has_ready() {
             return;
         }
@@ -190,9 +151,7 @@ impl EventLoop {
             if connection.outbox.is_empty() || connection.outbox.is_sending() {
                 continue;
             }
-            connection
-                .outbox
-                .take_encrypted(now, connection.tls.as_mut(), batch);
+            connection.outbox.take_encrypted(now, connection.tls.as_mut(), batch);
             match &connection.carrier {
                 Carrier::Socket(socket) => {
                     connection.send =
@@ -209,9 +168,7 @@ impl EventLoop {
     }
 
     fn send_to_peers(&mut self, now: Nanos) {
-        let Self {
-            peers, ring, batch, ..
-        } = self;
+        let Self { peers, ring, batch, .. } = self;
         peers.for_each_ready(|lane, link| {
             link.outbox.take_encrypted(now, link.tls.as_mut(), batch);
             if let Some(socket) = link.socket().filter(|_| !batch.is_empty()) {

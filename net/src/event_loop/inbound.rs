@@ -62,8 +62,7 @@ impl EventLoop {
     }
 
     pub(super) fn keep_reading(&mut self, id: ConnectionId, is_in_flight: bool) {
-        self.connections
-            .keep_reading(id, is_in_flight, &self.router, &mut self.ring);
+        self.connections.keep_reading(id, is_in_flight, &self.router, &mut self.ring);
     }
 
     pub(crate) fn on_received(
@@ -101,19 +100,13 @@ impl EventLoop {
         }
         for envelope in (0..envelope_count).map_while(|_| self.mesh.next_envelope()) {
             self.ring.note_load();
-            self.router
-                .receive(now, envelope, &mut self.shard, &mut self.effects);
+            self.router.receive(now, envelope, &mut self.shard, &mut self.effects);
         }
     }
 
     pub(super) fn step_frames(&mut self, now: Nanos, id: ConnectionId, chunk: Option<Chunk>) {
         self.end_revoked(now);
-        let Self {
-            router,
-            shard,
-            effects,
-            ..
-        } = self;
+        let Self { router, shard, effects, .. } = self;
         let routes = Routes {
             tag: self.connections.tag,
             board: &self.board,
@@ -123,10 +116,9 @@ impl EventLoop {
             shard,
         };
         let routed =
-            self.connections
-                .on_received(id, chunk, effects, |connection, guard, effects| {
-                    routes.deliver(now, id, connection, guard, effects)
-                });
+            self.connections.on_received(id, chunk, effects, |connection, guard, effects| {
+                routes.deliver(now, id, connection, guard, effects)
+            });
         match routed.unwrap_or(Ok(None)) {
             Ok(None) => {}
             Ok(Some(Greeted::Client)) => self.on_client(now, id),
@@ -147,14 +139,7 @@ impl EventLoop {
                     self.connections.close_with(now, id, answer);
                     shard.step(now, Input::ConnectionClosed(id), effects);
                 }
-                None => shard.step(
-                    now,
-                    Input::StreamRefused {
-                        connection: id,
-                        refusal,
-                    },
-                    effects,
-                ),
+                None => shard.step(now, Input::StreamRefused { connection: id, refusal }, effects),
             },
         }
     }
@@ -162,17 +147,10 @@ impl EventLoop {
     /// Rejects a new client if it would use a reserved descriptor, or a connection reserved for nodes.
     fn on_client(&mut self, now: Nanos, id: ConnectionId) {
         let is_user = self.connections.find(id).is_some_and(|it| {
-            matches!(
-                it.remote.credential,
-                Credential::Accepted(Principal::User(_))
-            )
+            matches!(it.remote.credential, Credential::Accepted(Principal::User(_)))
         });
         let by_descriptors = client_count_max(self.mesh.shard_count());
-        let reserved = if is_user {
-            NODE_CLIENT_COUNT.min(by_descriptors / 8)
-        } else {
-            0
-        };
+        let reserved = if is_user { NODE_CLIENT_COUNT.min(by_descriptors / 8) } else { 0 };
         let count = self.connections.client_count() + reserved;
         let detail = if count > by_descriptors {
             "too many clients for this node's limit on open files"
@@ -220,11 +198,7 @@ impl EventLoop {
             self.tell(now, Event::SlowFrame);
         }
         for id in self.connections.evictions(now) {
-            if self
-                .connections
-                .find(id)
-                .is_some_and(|it| it.outbox.is_empty())
-            {
+            if self.connections.find(id).is_some_and(|it| it.outbox.is_empty()) {
                 let detail = "client memory limit reached while this request was incomplete";
                 self.refuse(now, id, RefusedReason::Overloaded, detail);
             } else {
@@ -247,11 +221,7 @@ impl EventLoop {
         reason: RefusedReason,
         detail: &str,
     ) {
-        let input = Input::ConnectionRefused {
-            connection,
-            reason,
-            detail,
-        };
+        let input = Input::ConnectionRefused { connection, reason, detail };
         self.shard.step(now, input, &mut self.effects);
     }
 
@@ -262,18 +232,10 @@ impl EventLoop {
                 self.ring.close(socket);
             }
             if let Some(frame) = connection.cut() {
-                let input = Input::FrameCut {
-                    connection: id,
-                    frame: &frame,
-                };
+                let input = Input::FrameCut { connection: id, frame: &frame };
                 self.shard.step(now, input, &mut self.effects);
             }
-            self.router.step(
-                now,
-                Input::ConnectionClosed(id),
-                &mut self.shard,
-                &mut self.effects,
-            );
+            self.router.step(now, Input::ConnectionClosed(id), &mut self.shard, &mut self.effects);
         }
     }
 }

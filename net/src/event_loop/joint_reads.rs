@@ -36,20 +36,13 @@ impl EventLoop {
         spans: &[Span],
         capacity: usize,
     ) -> bool {
-        let JointReads {
-            announcements,
-            queue,
-            ..
-        } = &mut self.joint_reads;
+        let JointReads { announcements, queue, .. } = &mut self.joint_reads;
         let spans = &spans[spans.partition_point(|it| it.range().end <= read.position)..];
         let Some(span) = spans.first() else {
             return false;
         };
         if announcements.announce(now, spans, capacity) && !read.has_gathered {
-            let read = Read {
-                has_gathered: true,
-                ..read
-            };
+            let read = Read { has_gathered: true, ..read };
             self.reads.defer_until(now.after(GATHER_TIME), read);
         } else if let Some((.., loads)) = queue.iter_mut().find(|it| it.0.has(span)) {
             loads.push(read.load);

@@ -32,11 +32,7 @@ impl EventLoop {
                 continue;
             };
             link.on_dial(now, socket.clone());
-            let token = Job::Dial {
-                lane: id,
-                generation: link.generation,
-            }
-            .token();
+            let token = Job::Dial { lane: id, generation: link.generation }.token();
             self.ring.connect(token, &socket, address);
         }
     }
@@ -60,10 +56,7 @@ impl EventLoop {
         link.on_connected(now);
         let peer = link.peer;
         let name = self.connections.guard.topology().name_of(peer);
-        link.tls = self
-            .security
-            .dialling()
-            .map(|tls| tls.connect_peer(Some(name)));
+        link.tls = self.security.dialling().map(|tls| tls.connect_peer(Some(name)));
         let socket = link.socket().expect("it is connected").clone();
         if socket.tune().is_err() {
             self.drop_link(now, id, None);
@@ -74,14 +67,7 @@ impl EventLoop {
             hello = [hello, self.shard.padding()].concat().into();
         }
         link.outbox.push_first(hello);
-        self.ring.receive(
-            Job::LinkReceive {
-                lane: id,
-                generation,
-            }
-            .token(),
-            &socket,
-        );
+        self.ring.receive(Job::LinkReceive { lane: id, generation }.token(), &socket);
         // Bulk requests are retried separately, so that lane's state does not affect replication.
         if LANES[id.lane] != Lane::Bulk {
             let input = Input::PeerConnected(peer);
@@ -119,11 +105,7 @@ impl EventLoop {
             return;
         }
         if !more && let Some(socket) = self.peers.link(id).socket() {
-            let token = Job::LinkReceive {
-                lane: id,
-                generation,
-            }
-            .token();
+            let token = Job::LinkReceive { lane: id, generation }.token();
             self.ring.receive(token, socket);
         }
     }

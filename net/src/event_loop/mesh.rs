@@ -35,17 +35,11 @@ pub(crate) struct Mesh {
 
 impl Mesh {
     pub(crate) fn new() -> Self {
-        Self {
-            me: ShardId(0),
-            inboxes: (0..SHARD_COUNT_MAX).map(|_| OnceLock::new()).collect(),
-        }
+        Self { me: ShardId(0), inboxes: (0..SHARD_COUNT_MAX).map(|_| OnceLock::new()).collect() }
     }
 
     pub(crate) fn of_shard(&self, me: ShardId) -> Self {
-        Self {
-            me,
-            inboxes: Arc::clone(&self.inboxes),
-        }
+        Self { me, inboxes: Arc::clone(&self.inboxes) }
     }
 
     pub(crate) fn shard_count(&self) -> usize {
@@ -82,10 +76,7 @@ impl Mesh {
     }
 
     pub(crate) fn wake_all(&self) {
-        self.inboxes
-            .iter()
-            .filter_map(OnceLock::get)
-            .for_each(|inbox| inbox.waker.wake());
+        self.inboxes.iter().filter_map(OnceLock::get).for_each(|inbox| inbox.waker.wake());
     }
 
     pub(crate) fn next_command(&self) -> Option<Command> {

@@ -188,14 +188,10 @@ impl EventLoop {
                 self.upkeep_at = self.next_upkeep(now);
             }
             let sleep = self.sleep(now);
-            self.ring
-                .set_completion_due(self.is_load_light && self.shard.query().is_answer_due());
+            self.ring.set_completion_due(self.is_load_light && self.shard.query().is_answer_due());
             self.ring.submit_and_wait(Some(sleep), &mut completions)?;
             // The ring lists a wake-up first.
-            if completions
-                .first()
-                .is_some_and(|it| it.token == Token::WAKER)
-            {
+            if completions.first().is_some_and(|it| it.token == Token::WAKER) {
                 self.queued = self.mesh.queued();
                 self.connections.poll_pipes(&mut self.ready_pipes);
             }
@@ -277,8 +273,7 @@ impl EventLoop {
         };
         self.peers.set_gossiped(&moved);
         if let Some(frame) = self.board.addresses_frame() {
-            self.connections
-                .notify_v2_clients(&frame, &mut self.effects);
+            self.connections.notify_v2_clients(&frame, &mut self.effects);
         }
     }
 
@@ -325,11 +320,7 @@ impl EventLoop {
             }
             return Ok(true);
         }
-        let Completion {
-            token,
-            more,
-            result,
-        } = completion;
+        let Completion { token, more, result } = completion;
         let job = Job::of(token);
         let is_for_appends = matches!(
             job,
@@ -403,11 +394,7 @@ impl EventLoop {
 
     /// The fatal error for a failed write to the file `name`.
     fn write_failure(&self, name: &str, error: IoError) -> NodeFailure {
-        NodeFailure::Disk {
-            doing: "a write to",
-            path: self.files.path().join(name),
-            error,
-        }
+        NodeFailure::Disk { doing: "a write to", path: self.files.path().join(name), error }
     }
 
     /// Waits for the writes in flight, so that a clean stop leaves no torn tail to recover.
@@ -429,8 +416,7 @@ impl EventLoop {
             } else if rest == Nanos(0) {
                 return Err(NodeFailure::Stuck);
             }
-            self.ring
-                .submit_and_wait(Some(Duration::from_nanos(rest.0)), completions)?;
+            self.ring.submit_and_wait(Some(Duration::from_nanos(rest.0)), completions)?;
         }
     }
 }

@@ -61,9 +61,8 @@ impl EventLoop {
     fn submit_part(&mut self, load: LoadId, progress: &FileRead, part: usize) {
         if let Some((file, position, size)) = progress.request(part) {
             let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
-            let memory = (progress.overlay.is_for_fetch)
-                .then(|| self.shard.read_memory(size))
-                .flatten();
+            let memory =
+                (progress.overlay.is_for_fetch).then(|| self.shard.read_memory(size)).flatten();
             (self.ring).read_into(Job::Load(id).token(), file, (position, size), memory);
         }
     }
@@ -119,8 +118,7 @@ impl EventLoop {
     fn warn_of_waiting_read(&mut self, now: Nanos, cause: impl Display) {
         if self.reads.warn_at <= now {
             self.reads.warn_at = now.after(WARNING_INTERVAL);
-            self.notices
-                .report(format!("a read is waiting, and will be retried: {cause}"));
+            self.notices.report(format!("a read is waiting, and will be retried: {cause}"));
         }
     }
 

@@ -52,20 +52,12 @@ impl Routes<'_> {
         guard: &Guard,
         effects: &mut Effects,
     ) -> Result<Option<Greeted>, Refusal> {
-        let Self {
-            tag,
-            board,
-            security,
-            control,
-            router,
-            shard,
-        } = self;
+        let Self { tag, board, security, control, router, shard } = self;
         let (mut frame_count, mut greeted) = (0, None);
         let mut is_greeting = connection.is_handshaking();
-        let is_early = matches!(
-            connection.remote.credential,
-            Credential::Accepted(Principal::User(_))
-        ) && !security.is_policy_ready();
+        let is_early =
+            matches!(connection.remote.credential, Credential::Accepted(Principal::User(_)))
+                && !security.is_policy_ready();
         while let Some(received) = connection.assembler.next_any()? {
             let verdict = match &connection.certificate {
                 Some(it) if is_greeting && security.policy().is_revoked(it.id) => {
@@ -75,11 +67,7 @@ impl Routes<'_> {
                 _ => guard.check(&mut connection.remote, is_greeting, &received),
             };
             if let Some(cause) = connection.remote.denial.take() {
-                let kind = if is_greeting {
-                    Kind::FailedLogin
-                } else {
-                    Kind::Denial
-                };
+                let kind = if is_greeting { Kind::FailedLogin } else { Kind::Denial };
                 security.audit(
                     kind,
                     &actor(&connection.remote.credential, connection.address),
@@ -137,15 +125,7 @@ impl Routes<'_> {
                         security.audit(Kind::Change, &actor(user, connection.address), what);
                     }
                     connection.account.on_frame(frame.payload().size());
-                    router.step(
-                        now,
-                        Input::Frame {
-                            connection: id,
-                            frame,
-                        },
-                        shard,
-                        effects,
-                    );
+                    router.step(now, Input::Frame { connection: id, frame }, shard, effects);
                 }
                 Received::V2(v2::Message::MembersRequest(_)) => {
                     effects.list.push(reply(id, board.members_frame()))
@@ -156,10 +136,7 @@ impl Routes<'_> {
                     };
                     if let Err(detail) = control.forward(
                         id,
-                        Greeting {
-                            at: connection.greeted_at,
-                            version: connection.version,
-                        },
+                        Greeting { at: connection.greeted_at, version: connection.version },
                         connection.address,
                         connection.certificate.map(|it| it.id),
                         principal.clone(),
@@ -203,9 +180,7 @@ impl Routes<'_> {
             }
         }
         if connection.version >= v2::VERSION && matches!(greeted, Some(Greeted::Client)) {
-            effects
-                .list
-                .extend(board.addresses_frame().map(|frame| reply(id, frame)));
+            effects.list.extend(board.addresses_frame().map(|frame| reply(id, frame)));
         }
         connection.on_frames_taken(now, frame_count);
         Ok(greeted)

@@ -98,9 +98,6 @@ fn lane_number(id: LaneId, generation: u32) -> u64 {
 }
 
 fn lane_of(number: u64) -> (LaneId, u32) {
-    let lane = LaneId {
-        peer: (number >> 8 & 0xffff) as usize,
-        lane: (number & 0xff) as usize,
-    };
+    let lane = LaneId { peer: (number >> 8 & 0xffff) as usize, lane: (number & 0xff) as usize };
     (lane, (number >> 24) as u32)
 }

@@ -33,12 +33,7 @@ impl EventLoop {
         let is_packed = (self.files.packer).wants(segment, position, buffer.len(), log_count);
         let is_free = self.files.shared.files.is_free(segment, position);
         if is_packed || !is_free {
-            let write = PackWrite {
-                write,
-                segment,
-                position,
-                buffer,
-            };
+            let write = PackWrite { write, segment, position, buffer };
             match is_free {
                 true => self.files.packer.push(now, write),
                 false => self.files.sharer.make_free(write),
@@ -109,19 +104,16 @@ impl EventLoop {
         };
         if store.opens_life {
             // What recovery read may still be in the drive's cache only.
-            self.files
-                .sync_journal()
-                .map_err(|(path, error)| NodeFailure::Disk {
-                    doing: "a sync of",
-                    path,
-                    error,
-                })?;
+            self.files.sync_journal().map_err(|(path, error)| NodeFailure::Disk {
+                doing: "a sync of",
+                path,
+                error,
+            })?;
         }
         let Store { write, slot, .. } = store;
         let (file, mode) = (self.files.journal(slot), self.files.write_mode());
         let token = Job::Write(Write::Journal { write, slot }).token();
-        self.ring
-            .write(token, file, store.position, store.runs, mode);
+        self.ring.write(token, file, store.position, store.runs, mode);
         self.writes_in_flight += 1;
         Ok(())
     }
@@ -142,9 +134,7 @@ impl EventLoop {
             }
         }
         if let Some(slot) = self.shard.query().slot_to_fill() {
-            self.files
-                .sharer
-                .fill(slot, |left| self.shard.pace_write(left, true));
+            self.files.sharer.fill(slot, |left| self.shard.pace_write(left, true));
         }
         let mut released = self.files.sharer.release(now).into_iter();
         released.try_for_each(|store| self.store(store))
@@ -160,12 +150,7 @@ impl EventLoop {
         match result {
             Ok(true) => self.report_segment(now, share.write, None),
             Ok(false) => self.decline_share(now, share.write),
-            Err(
-                error @ DiskError::Io {
-                    error: IoError::Device,
-                    ..
-                },
-            ) => return Err(error),
+            Err(error @ DiskError::Io { error: IoError::Device, .. }) => return Err(error),
             Err(error) if error.shortage().is_some() => {
                 self.report_segment(now, share.write, error.shortage())
             }
@@ -217,8 +202,5 @@ impl EventLoop {
 
 /// The resource that a write lacked, if any; the journal still has its blocks. Other errors stop the node.
 fn shortage_of(result: Result<(), DiskError>) -> Result<Option<Shortage>, DiskError> {
-    result.map_or_else(
-        |error| error.shortage().map(Some).ok_or(error),
-        |()| Ok(None),
-    )
+    result.map_or_else(|error| error.shortage().map(Some).ok_or(error), |()| Ok(None))
 }

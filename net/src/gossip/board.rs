@@ -99,9 +99,7 @@ impl Board {
         let has_changes = |roster: &Roster| roster.members.iter().any(&is_new);
         let (roster, _) = self
             .roster_changed
-            .wait_timeout_while(lock(&self.roster), timeout, |it| {
-                !it.is_closed && !has_changes(it)
-            })
+            .wait_timeout_while(lock(&self.roster), timeout, |it| !it.is_closed && !has_changes(it))
             .unwrap_or_else(PoisonError::into_inner);
         (!roster.is_closed || has_changes(&roster)).then(|| roster.members.clone())
     }

@@ -14,11 +14,9 @@ const READ_SIZE_MAX: u64 = 4_096;
 /// Errors never quote the file's contents.
 pub(crate) fn read(path: &Path) -> Result<Key, String> {
     let mut text = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(READ_SIZE_MAX).read_to_end(&mut text))
-        .map_err(|error| {
-            format!("cannot read the gossip key: {error}; check the path and its permissions")
-        })?;
+    File::open(path).and_then(|file| file.take(READ_SIZE_MAX).read_to_end(&mut text)).map_err(
+        |error| format!("cannot read the gossip key: {error}; check the path and its permissions"),
+    )?;
     parse(&text).map_err(|cause| {
         format!(
             "a gossip key must be 64 hexadecimal digits, but {cause}; create one with 'openssl rand -hex 32'"
@@ -35,9 +33,9 @@ fn parse(bytes: &[u8]) -> Result<Key, String> {
     let text = text.strip_prefix("0x").unwrap_or(text);
     let digits: Option<Vec<_>> = text.chars().map(|it| it.to_digit(16)).collect();
     match digits {
-        Some(digits) if digits.len() == 64 => Ok(Key(std::array::from_fn(|at| {
-            (digits[2 * at] * 16 + digits[2 * at + 1]) as u8
-        }))),
+        Some(digits) if digits.len() == 64 => {
+            Ok(Key(std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8)))
+        }
         Some(digits) => Err(format!("the file has {}", digits.len())),
         None if text.contains("-----BEGIN") => Err("the file is a TLS key or certificate".into()),
         None if text.len() == 44 && text.ends_with('=') => Err("the file is base64".into()),

@@ -27,29 +27,20 @@ impl Learned {
     pub(super) fn load(dir: PathBuf, notices: Notices) -> io::Result<Self> {
         let text = crate::text::read(&dir.join(ADDRESSES_FILE)).unwrap_or_default();
         let (writes, requested) = bounded::<String>(1);
-        std::thread::Builder::new()
-            .name("gossip file".into())
-            .spawn(move || {
-                for text in requested {
-                    if let Err(error) = replace_durably(&dir, ADDRESSES_FILE, text.as_bytes()) {
-                        notices.report(format!(
-                            "gossip: cannot store the learned addresses: {error}"
-                        ));
-                    }
+        std::thread::Builder::new().name("gossip file".into()).spawn(move || {
+            for text in requested {
+                if let Err(error) = replace_durably(&dir, ADDRESSES_FILE, text.as_bytes()) {
+                    notices.report(format!("gossip: cannot store the learned addresses: {error}"));
                 }
-            })?;
+            }
+        })?;
         let entries: Entries = text.lines().filter_map(parse).collect();
-        Ok(Self {
-            stored: entries.clone(),
-            entries,
-            writes,
-        })
+        Ok(Self { stored: entries.clone(), entries, writes })
     }
 
     /// Forgets the nodes that were removed, or whose configured address has changed.
     pub(super) fn follow(&mut self, configured: &BTreeMap<NodeId, String>) {
-        self.entries
-            .retain(|id, (old, _)| configured.get(id) == Some(old));
+        self.entries.retain(|id, (old, _)| configured.get(id) == Some(old));
     }
 
     /// `None` means that the node is at its configured address.
@@ -70,10 +61,7 @@ impl Learned {
             format!("{} {configured} {address}\n", id.0)
         };
         if self.entries != self.stored
-            && self
-                .writes
-                .try_send(self.entries.iter().map(line).collect())
-                .is_ok()
+            && self.writes.try_send(self.entries.iter().map(line).collect()).is_ok()
         {
             self.stored.clone_from(&self.entries);
         }

@@ -70,10 +70,7 @@ pub struct MemberWatch {
 
 impl MemberWatch {
     pub(crate) fn new(board: Arc<Board>) -> Self {
-        Self {
-            board,
-            reported: BTreeMap::new(),
-        }
+        Self { board, reported: BTreeMap::new() }
     }
 
     /// Blocks until members are new or have changed since the previous call, and returns them.

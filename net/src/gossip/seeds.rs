@@ -24,31 +24,20 @@ impl Seeds {
         let (requests, requested) = bounded::<Vec<(NodeId, String)>>(1);
         let (report, results) = bounded(RESULT_COUNT_MAX);
         // Never joined, so that a hanging lookup cannot delay a shutdown.
-        std::thread::Builder::new()
-            .name("gossip names".into())
-            .spawn(move || {
-                requested.iter().flatten().try_for_each(|(id, name)| {
-                    let found = name.to_socket_addrs().unwrap_or_default();
-                    report.send((id, name, found.collect()))
-                })
-            })?;
-        Ok(Self {
-            addresses: BTreeMap::new(),
-            configured: BTreeMap::new(),
-            requests,
-            results,
-        })
+        std::thread::Builder::new().name("gossip names".into()).spawn(move || {
+            requested.iter().flatten().try_for_each(|(id, name)| {
+                let found = name.to_socket_addrs().unwrap_or_default();
+                report.send((id, name, found.collect()))
+            })
+        })?;
+        Ok(Self { addresses: BTreeMap::new(), configured: BTreeMap::new(), requests, results })
     }
 
     /// Takes the nodes of a topology, and returns them in ascending order.
     pub(super) fn follow(&mut self, topology: &Topology) -> Vec<NodeId> {
-        let nodes = topology
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, node.address.clone()));
+        let nodes = topology.nodes.iter().map(|(id, node)| (*id, node.address.clone()));
         let old = std::mem::replace(&mut self.configured, nodes.collect());
-        self.addresses
-            .retain(|id, _| self.configured.get(id) == old.get(id));
+        self.addresses.retain(|id, _| self.configured.get(id) == old.get(id));
         self.addresses.extend(
             self.configured
                 .iter()

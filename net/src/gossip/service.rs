@@ -62,32 +62,21 @@ impl Service {
         let (board, notices) = (plan.board.clone(), plan.notices.clone());
         let fail = move |problem: String| {
             notices.report(format!("gossip: {problem}"));
-            board.publish(
-                Vec::new(),
-                Members {
-                    problem: problem.into(),
-                    ..Members::default()
-                },
-            );
+            board.publish(Vec::new(), Members { problem: problem.into(), ..Members::default() });
             board.close();
         };
         let spawn = || -> io::Result<_> {
             let leave = Arc::new(eventfd(0, EventfdFlags::CLOEXEC)?);
             let (driver, fail) = (Driver::new(plan, leave.clone())?, fail.clone());
-            let handle = std::thread::Builder::new()
-                .name(super::THREAD_NAME.into())
-                .spawn(move || {
+            let handle =
+                std::thread::Builder::new().name(super::THREAD_NAME.into()).spawn(move || {
                     if catch_unwind(AssertUnwindSafe(|| driver.run())).is_err() {
                         fail("stopped by an internal error; restart the node to resume it".into());
                     }
                 })?;
             Ok((handle, leave))
         };
-        Self {
-            thread: spawn()
-                .map_err(|error| fail(format!("cannot start: {error}")))
-                .ok(),
-        }
+        Self { thread: spawn().map_err(|error| fail(format!("cannot start: {error}"))).ok() }
     }
 }
 
@@ -169,9 +158,7 @@ impl Driver {
                 retry_at = now.after(RETRY_INTERVAL);
                 self.socket = self.socket.or_else(|_| bind(self.plan.address));
                 self.seeds.refresh(|id| {
-                    self.gossip
-                        .member(id)
-                        .is_none_or(|it| it.claim.state != State::Alive)
+                    self.gossip.member(id).is_none_or(|it| it.claim.state != State::Alive)
                 });
             }
             // Packets first: an ack that has arrived must not count as missing.
@@ -207,9 +194,8 @@ impl Driver {
     fn sleep_until(&self, deadline: Nanos) -> bool {
         let descriptors =
             std::iter::once(self.leave.as_fd()).chain(self.socket.iter().map(AsFd::as_fd));
-        let mut polled: Vec<_> = descriptors
-            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-            .collect();
+        let mut polled: Vec<_> =
+            descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
         let timeout = Duration::from_nanos(deadline.since(clock::now()).0);
         if poll(&mut polled, timeout.try_into().ok().as_ref()).is_err() {
             // Avoids a busy loop if the error persists.
@@ -247,10 +233,7 @@ impl Driver {
 
     fn problem(&self, now: Nanos) -> Option<String> {
         if let Err(error) = &self.socket {
-            return Some(format!(
-                "cannot bind UDP {}: {error}; retrying",
-                self.plan.address
-            ));
+            return Some(format!("cannot bind UDP {}: {error}; retrying", self.plan.address));
         }
         if self.gossip.has_name_conflict(now) {
             return Some(format!(
@@ -258,16 +241,12 @@ impl Driver {
                 self.plan.identity.node_name
             ));
         }
-        let (_, source) = self
-            .wrong_key
-            .filter(|(at, _)| now.since(*at) < WRONG_KEY_TTL)?;
+        let (_, source) = self.wrong_key.filter(|(at, _)| now.since(*at) < WRONG_KEY_TTL)?;
         let cause = match self.plan.key {
             Some(_) => "has a different key or none",
             None => "has a key, and this node has none",
         };
-        Some(format!(
-            "{source} {cause}; give every node the same gossip key"
-        ))
+        Some(format!("{source} {cause}; give every node the same gossip key"))
     }
 
     fn publish(&mut self) {

@@ -109,16 +109,11 @@ impl Cluster {
                 first => port_of(first, number)?,
             };
             let listener = listen_on((Ipv4Addr::LOCALHOST, port).into())?;
-            let address = listener
-                .local_address()
-                .map_err(|error| StartError::Listen {
-                    address: (Ipv4Addr::LOCALHOST, port).into(),
-                    error,
-                })?;
-            voters.push(VoterAddress {
-                name: node_name(number),
-                address: address.to_string(),
-            });
+            let address = listener.local_address().map_err(|error| StartError::Listen {
+                address: (Ipv4Addr::LOCALHOST, port).into(),
+                error,
+            })?;
+            voters.push(VoterAddress { name: node_name(number), address: address.to_string() });
             listeners.push(listener);
         }
         let mut cluster = Self {
@@ -158,10 +153,7 @@ impl Cluster {
     /// `HOST:PORT` of every node, running or not.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.voters
-            .iter()
-            .map(|voter| voter.address.clone())
-            .collect()
+        self.voters.iter().map(|voter| voter.address.clone()).collect()
     }
 
     /// Connects a client with the default settings. For others, such as TLS, use [`Client::builder`].
@@ -198,10 +190,7 @@ impl Cluster {
     /// # Errors
     /// If the node fails to start.
     pub fn start_node(&mut self, position: usize) -> Result<(), StartError> {
-        assert!(
-            self.nodes[position].is_none(),
-            "the node is already running"
-        );
+        assert!(self.nodes[position].is_none(), "the node is already running");
         self.nodes[position] = Some(self.builders[position].clone().start()?);
         Ok(())
     }

@@ -38,9 +38,6 @@ impl Entrances {
                 client_memory,
             })
         });
-        Ok(Self {
-            _acceptor: acceptor.transpose()?,
-            _local: local,
-        })
+        Ok(Self { _acceptor: acceptor.transpose()?, _local: local })
     }
 }

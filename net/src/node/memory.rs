@@ -57,14 +57,8 @@ impl Settings {
 
     /// As `divide`, but a total that has become too small for the shards gives each use its least.
     pub(super) fn divide_or_least(&self, shard_count: usize) -> Shares {
-        let least = Self {
-            total: None,
-            available: self.total,
-            ..*self
-        };
-        let shares = self
-            .divide(shard_count)
-            .or_else(|_| least.divide(shard_count));
+        let least = Self { total: None, available: self.total, ..*self };
+        let shares = self.divide(shard_count).or_else(|_| least.divide(shard_count));
         shares.expect("the other settings were checked")
     }
 
@@ -102,10 +96,8 @@ impl Settings {
                 least.div_ceil(MIB)
             ));
         }
-        let (spare, wanted) = (
-            total.saturating_sub(least),
-            parts.iter().map(|it| it.1 - it.0).sum::<usize>(),
-        );
+        let (spare, wanted) =
+            (total.saturating_sub(least), parts.iter().map(|it| it.1 - it.0).sum::<usize>());
         let granted = spare.min(wanted);
         let [arenas, clients, listener] =
             parts.map(|(min, max)| min + (max - min) * (granted / MIB) / (wanted / MIB));
@@ -240,9 +232,7 @@ mod tests {
 
     #[test]
     fn the_kernels_lists_are_read() {
-        assert!(has_ipc_lock(
-            "Name:\tx\nCapEff:\t000001ffffffffff\nSeccomp:\t0\n"
-        ));
+        assert!(has_ipc_lock("Name:\tx\nCapEff:\t000001ffffffffff\nSeccomp:\t0\n"));
         assert!(has_ipc_lock("CapEff:\t0000000000004000\n"));
         assert!(!has_ipc_lock("CapEff:\t000001ffffffbfff\n"));
         assert!(!has_ipc_lock("CapInh:\t0000000000004000\n"));
@@ -273,11 +263,7 @@ mod tests {
         assert_eq!(divide(Some(1212), 512, None), Ok([12, 136, 416, 16]));
         assert_eq!(divide(Some(2432), 512, None), Ok([16, 256, 480, 516]));
         assert_eq!(divide(Some(1212), 512, Some(236)), Ok([8, 16, 352, 236]));
-        assert!(
-            divide(Some(991), 512, None)
-                .unwrap_err()
-                .ends_with("at least 992MiB")
-        );
+        assert!(divide(Some(991), 512, None).unwrap_err().ends_with("at least 992MiB"));
     }
 
     #[test]

@@ -272,12 +272,8 @@ impl Node {
     /// error, also see [`exclusion`](Self::exclusion).
     pub async fn stopped(&self) -> Result<(), NodeFailure> {
         let mut topology = self.watch_topology();
-        let removed = async {
-            topology
-                .wait_for(|it| !it.nodes.contains_key(&self.id))
-                .await
-                .is_ok()
-        };
+        let removed =
+            async { topology.wait_for(|it| !it.nodes.contains_key(&self.id)).await.is_ok() };
         tokio::select! {
             ended = self.threads.ended() => ended,
             true = removed => {
@@ -352,11 +348,7 @@ impl NodeBuilder {
     /// unknown after a failed sync.
     #[must_use]
     pub fn buffered_io(mut self, buffered: bool) -> Self {
-        self.access = if buffered {
-            Access::BufferedForDevelopmentOnly
-        } else {
-            Access::Direct
-        };
+        self.access = if buffered { Access::BufferedForDevelopmentOnly } else { Access::Direct };
         self
     }
 

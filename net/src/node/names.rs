@@ -21,11 +21,7 @@ pub(super) struct Names<'a> {
 
 impl<'a> Names<'a> {
     pub(super) fn new(founding: &'a Identity, catalog: &'a Catalog) -> Self {
-        Self {
-            founding,
-            catalog,
-            warnings: Vec::new(),
-        }
+        Self { founding, catalog, warnings: Vec::new() }
     }
 
     fn on_unknown(&mut self, setting: &str, error: StartError) -> Result<(), StartError> {
@@ -41,11 +37,7 @@ impl<'a> Names<'a> {
         &mut self,
         overrides: &[VoterAddress],
     ) -> Result<BTreeMap<NodeId, String>, StartError> {
-        let founders = self
-            .founding
-            .voters
-            .iter()
-            .map(|it| (it.id, it.name.as_str()));
+        let founders = self.founding.voters.iter().map(|it| (it.id, it.name.as_str()));
         let members = self.catalog.topology().nodes.iter();
         let members = members.map(|(id, node)| (*id, node.name.as_str()));
         let mut addresses = BTreeMap::new();

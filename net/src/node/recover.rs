@@ -47,10 +47,7 @@ impl PlannedRecovery {
             return Err(ConfigError::unusable(dir, "this node has never run, so it holds no data; recover from another node's directory".into()).into());
         }
         let mut catalog = founding.catalog(dir)?;
-        let earlier = catalog
-            .is_detached()
-            .then(|| catalog_before_recovery(dir))
-            .flatten();
+        let earlier = catalog.is_detached().then(|| catalog_before_recovery(dir)).flatten();
         let is_repeated = earlier.is_some();
         catalog = earlier.unwrap_or(catalog);
         let (identity, _) = founding.current(&founding.addresses().apply(&catalog));

@@ -120,11 +120,7 @@ impl Restore {
         };
         let segment_size = SHAPE.segment_size(log, size);
         Ok(LogRestore {
-            files: Segments {
-                directory: self.directory(log.shard)?,
-                group,
-                active: None,
-            },
+            files: Segments { directory: self.directory(log.shard)?, group, active: None },
             image: LogImage::new(
                 header,
                 log.voters.clone(),

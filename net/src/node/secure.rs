@@ -40,9 +40,7 @@ impl Node {
     /// A builder for a client of this node's cluster. It uses the node's certificate, and so has all
     /// rights. Its [local tails](crate::Log::tail_local) read this node's replicas.
     pub fn client_builder(&self) -> ClientBuilder {
-        own_client(self.address, &self.security)
-            .spins(true)
-            .prefer_node(self.id)
+        own_client(self.address, &self.security).spins(true).prefer_node(self.id)
     }
 
     /// The node's current certificate and grants.

@@ -50,16 +50,8 @@ impl NodeBuilder {
         let founding = Founding::read(&self.dir)?;
         // Lock first, so that a second process changes nothing.
         let directory = Directory::open(&self.dir, self.access)?;
-        let Checked {
-            catalog,
-            addresses,
-            relayed,
-            topology,
-            identity,
-            key,
-            retention,
-            warnings,
-        } = self.check_against(&founding)?;
+        let Checked { catalog, addresses, relayed, topology, identity, key, retention, warnings } =
+            self.check_against(&founding)?;
         let shard_setup = self.shard_setup();
         let shard_count = usize::from(topology.shard_count);
         let shares = self.memory.divide_or_least(shard_count);
@@ -80,10 +72,7 @@ impl NodeBuilder {
         };
         let address = listener
             .local_address()
-            .map_err(|error| StartError::Listen {
-                address: ([0, 0, 0, 0], 0).into(),
-                error,
-            })?;
+            .map_err(|error| StartError::Listen { address: ([0, 0, 0, 0], 0).into(), error })?;
         let (io_backend, probe) = backend::choose(self.io_backend, &self.ring)?;
         let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
@@ -112,11 +101,7 @@ impl NodeBuilder {
                 incarnation: identity.incarnation,
                 start: 0,
                 shard: ShardId(0),
-                voters: if has_joined {
-                    Vec::new()
-                } else {
-                    founding.identity.voters
-                },
+                voters: if has_joined { Vec::new() } else { founding.identity.voters },
                 retention,
                 logs: founding.identity.logs,
                 seed: 0,
@@ -127,10 +112,7 @@ impl NodeBuilder {
                 } + &backend::status_suffix(&probe),
             },
             founding: founding.placement,
-            shape: Shape {
-                arena_count: shares.arena_count,
-                ..self.shape
-            },
+            shape: Shape { arena_count: shares.arena_count, ..self.shape },
             timing: self.timing,
             setup: shard_setup,
             root: directory,
@@ -156,10 +138,7 @@ impl NodeBuilder {
         };
         let setup = Setup {
             dir: self.dir,
-            identity: Identity {
-                logs: Vec::new(),
-                ..identity.clone()
-            },
+            identity: Identity { logs: Vec::new(), ..identity.clone() },
             addresses,
             listening: address,
             security: security.clone(),
@@ -211,14 +190,9 @@ impl NodeBuilder {
         let cpus = self.cpus.as_deref().unwrap_or_default();
         let allowed = cores::allowed();
         if let Some(cpu) = cpus.iter().find(|cpu| !allowed.contains(cpu)) {
-            return Err(format!(
-                "this process may not run on CPU {cpu}; choose from {allowed:?}"
-            ));
+            return Err(format!("this process may not run on CPU {cpu}; choose from {allowed:?}"));
         }
-        let has_duplicate = cpus
-            .iter()
-            .enumerate()
-            .any(|(at, cpu)| cpus[..at].contains(cpu));
+        let has_duplicate = cpus.iter().enumerate().any(|(at, cpu)| cpus[..at].contains(cpu));
         if self.is_polled && (has_duplicate || (1..2 * shard_count).contains(&cpus.len())) {
             return Err(format!(
                 "polled mode needs {} different CPUs, two for each shard, and the CPUs are {cpus:?}",
@@ -253,9 +227,7 @@ fn listen(requested: Option<SocketAddr>, identity: &Identity) -> Result<Socket, 
         address: identity.address().into(),
         error,
     };
-    let mut result = Err(unresolved(std::io::Error::other(
-        "the host name resolves to no address",
-    )));
+    let mut result = Err(unresolved(std::io::Error::other("the host name resolves to no address")));
     for address in identity.address().to_socket_addrs().map_err(unresolved)? {
         result = listen_on(address);
         if !matches!(result, Err(StartError::Listen { .. })) {

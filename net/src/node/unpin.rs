@@ -38,9 +38,7 @@ pub fn unpin_unless(dir: &Path, name: &str, is_dry_run: bool) -> Result<bool, St
     let tag = directory_tag(identity.cluster, identity.node, identity.incarnation);
     let mut was_pinned = false;
     for shard in (0..created_count(&directory, &placement)?).map(ShardId) {
-        let child = shard_directory(shard)
-            .map(|name| directory.child(&name))
-            .transpose()?;
+        let child = shard_directory(shard).map(|name| directory.child(&name)).transpose()?;
         let home = child.as_ref().unwrap_or(&directory);
         was_pinned |= unpin_shard(home, shard_tag(tag, shard), voter.id, is_dry_run)?;
     }
@@ -57,11 +55,7 @@ fn unpin_shard(
     let path = directory.path().join("pins");
     let failed = |error| {
         let path = path.clone();
-        StartError::Disk(DiskError::Io {
-            doing: "reading",
-            path,
-            error,
-        })
+        StartError::Disk(DiskError::Io { doing: "reading", path, error })
     };
     let bytes = disk::read(&file, 0, PINS_FILE_SIZE_MAX).map_err(failed)?;
     let newest = PinsFile::read(&bytes, tag, Vec::new());

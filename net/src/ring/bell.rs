@@ -34,10 +34,7 @@ impl Bell {
     /// A bell for a task of the current tokio runtime, and the eventfd whose edges the task waits for.
     pub(crate) fn for_task() -> io::Result<(Self, AsyncFd<Arc<OwnedFd>>)> {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        let bell = Self {
-            state: AtomicU32::new(WORKING),
-            eventfd: Some(Arc::clone(&eventfd)),
-        };
+        let bell = Self { state: AtomicU32::new(WORKING), eventfd: Some(Arc::clone(&eventfd)) };
         // SAFETY: the `Arc` keeps the descriptor open and unchanged for as long as the `AsyncFd` holds it.
         let registered = unsafe { AsyncFd::register_with_interest(eventfd, Interest::READABLE) };
         Ok((bell, registered?))

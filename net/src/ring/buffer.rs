@@ -118,11 +118,7 @@ impl ReadMemory {
         buffer = buffer.split_off(buffer.as_ptr().addr().wrapping_neg() % SECTOR_SIZE);
         assert!(buffer.is_empty() && size <= buffer.capacity());
         let start = buffer.spare_capacity_mut().as_mut_ptr().cast();
-        Self {
-            buffer,
-            start,
-            size,
-        }
+        Self { buffer, start, size }
     }
 
     pub(super) fn start(&self) -> *mut u8 {
@@ -237,11 +233,7 @@ impl Pool {
         assert!(size <= self.size, "more bytes than the buffer holds");
         assert!(self.leased.get() < self.count, "more leases than buffers");
         self.leased.set(self.leased.get() + 1);
-        Lease {
-            pool: Rc::clone(self),
-            id,
-            size,
-        }
+        Lease { pool: Rc::clone(self), id, size }
     }
 
     /// Leaks the pool, because the kernel may still write to it after the ring is dropped.
@@ -257,10 +249,7 @@ impl Pool {
     }
 
     fn give_back(&self, id: u16) {
-        assert!(
-            self.leased.get() > 0,
-            "a buffer was returned without a lease"
-        );
+        assert!(self.leased.get() > 0, "a buffer was returned without a lease");
         let tail = self.tail.get();
         let entries = self.entries.as_mut_ptr().cast::<BufRingEntry>();
         // SAFETY: the index is below `count`, the number of entries allocated. The kernel does not
@@ -320,9 +309,7 @@ impl Drop for Lease {
         // SAFETY: the buffer is still out of the ring and no reference into it is left. Poisoning
         // it lets tests detect a slice that outlived its lease.
         unsafe {
-            self.pool
-                .buffer(self.id)
-                .write_bytes(0xdb, self.size as usize);
+            self.pool.buffer(self.id).write_bytes(0xdb, self.size as usize);
         }
         self.pool.give_back(self.id);
     }

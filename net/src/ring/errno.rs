@@ -141,10 +141,7 @@ impl IoError {
     /// healthy.
     #[must_use]
     pub fn is_peers(self) -> bool {
-        matches!(
-            self,
-            Self::Refused | Self::Reset | Self::Unreachable | Self::TimedOut
-        )
+        matches!(self, Self::Refused | Self::Reset | Self::Unreachable | Self::TimedOut)
     }
 }
 

@@ -72,31 +72,17 @@ impl Flights {
             let at = &mut self.slots[slot as usize];
             assert!(at.flight.is_none(), "a slot on the free list is empty");
             at.flight = flight;
-            return OperationId {
-                slot,
-                generation: at.generation,
-            };
+            return OperationId { slot, generation: at.generation };
         }
-        assert!(
-            self.slots.len() < FLIGHT_COUNT_MAX,
-            "too many operations in flight"
-        );
+        assert!(self.slots.len() < FLIGHT_COUNT_MAX, "too many operations in flight");
         let slot = u32::try_from(self.slots.len()).expect("bounded by FLIGHT_COUNT_MAX");
-        self.slots.push(Slot {
-            generation: 0,
-            flight,
-        });
-        OperationId {
-            slot,
-            generation: 0,
-        }
+        self.slots.push(Slot { generation: 0, flight });
+        OperationId { slot, generation: 0 }
     }
 
     pub(super) fn find(&mut self, id: OperationId) -> Option<&mut Flight> {
         let slot = self.slots.get_mut(id.slot as usize)?;
-        slot.flight
-            .as_mut()
-            .filter(|_| slot.generation == id.generation)
+        slot.flight.as_mut().filter(|_| slot.generation == id.generation)
     }
 
     /// Removes an operation after its last completion, when the kernel no longer uses its memory.
@@ -118,10 +104,7 @@ impl Flights {
 
     pub(super) fn ids(&self) -> impl Iterator<Item = (OperationId, &Flight)> {
         self.slots.iter().zip(0..).filter_map(|(at, slot)| {
-            let id = OperationId {
-                slot,
-                generation: at.generation,
-            };
+            let id = OperationId { slot, generation: at.generation };
             Some((id, at.flight.as_ref()?))
         })
     }
@@ -143,9 +126,7 @@ mod tests {
     use crate::ring::op::Cancelled;
 
     fn operation() -> Operation {
-        Operation::Cancel {
-            what: Cancelled::One(0),
-        }
+        Operation::Cancel { what: Cancelled::One(0) }
     }
 
     #[test]

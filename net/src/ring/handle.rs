@@ -306,9 +306,7 @@ impl From<OwnedFd> for File {
     fn from(fd: OwnedFd) -> Self {
         let direct = rustix::fs::fcntl_getfl(&fd).is_ok_and(|flags| flags.contains(OFlags::DIRECT));
         let link = None;
-        Self {
-            shared: Arc::new(FileShared { fd, direct, link }),
-        }
+        Self { shared: Arc::new(FileShared { fd, direct, link }) }
     }
 }
 

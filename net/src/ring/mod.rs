@@ -139,11 +139,7 @@ impl Default for RingOptions {
     /// 4 MiB of receive buffers. With larger buffers, multishot receive would not be faster.
     fn default() -> Self {
         Self {
-            setup: RingSetup {
-                submission_count: 256,
-                completion_count: 4096,
-                without: Vec::new(),
-            },
+            setup: RingSetup { submission_count: 256, completion_count: 4096, without: Vec::new() },
             buffer_count: 256,
             buffer_size: 16 << 10,
             spin: SpinMode::default(),
@@ -169,10 +165,7 @@ pub struct Ring {
     is_completion_due: bool,
     /// All the time spent polling for due completions.
     pub(crate) due_poll_time: Nanos,
-    #[expect(
-        clippy::vec_box,
-        reason = "boxed lists keep their address when they move"
-    )]
+    #[expect(clippy::vec_box, reason = "boxed lists keep their address when they move")]
     spare: Vec<Box<Vectored>>,
     drained: Vec<RawCompletion>,
     /// The small sends since the last wait, if their completions alone do not end the next.
@@ -413,11 +406,7 @@ impl Ring {
     fn collect(&mut self, completions: &mut Vec<Completion>) {
         if self.wake_state.take() {
             let result = Ok(Outcome::Woken);
-            completions.push(Completion {
-                token: Token::WAKER,
-                more: true,
-                result,
-            });
+            completions.push(Completion { token: Token::WAKER, more: true, result });
         }
         let mut drained = std::mem::take(&mut self.drained);
         self.engine.drain(&mut drained);
@@ -434,10 +423,7 @@ impl Ring {
         if self.on_zero_copy(id, &mut raw) {
             return None;
         }
-        let flight = self
-            .flights
-            .find(id)
-            .expect("the kernel completes what is in flight");
+        let flight = self.flights.find(id).expect("the kernel completes what is in flight");
         // Some kernels pass on the failure of their non-blocking attempt, as on xfs before Linux 6.14. It is
         // repeated like an interrupted call. A sync is not, because it may report lost writes only once.
         if raw.result == -libc::EAGAIN
@@ -472,11 +458,7 @@ impl Ring {
             operation => operation.step(raw.result, raw.more, flight.cancelled),
         };
         match step {
-            Step::More(result) => Some(Completion {
-                token,
-                more: true,
-                result,
-            }),
+            Step::More(result) => Some(Completion { token, more: true, result }),
             Step::Wait => None,
             Step::Again => {
                 if let Some(flight) = self.flights.find(id).filter(|it| it.copies)
@@ -493,11 +475,7 @@ impl Ring {
             }
             Step::Done(result) => {
                 self.finish(id);
-                Some(Completion {
-                    token,
-                    more: false,
-                    result,
-                })
+                Some(Completion { token, more: false, result })
             }
         }
     }

@@ -182,9 +182,9 @@ impl Operation {
     /// operation may move but must not be dropped or changed before the completion.
     pub(super) fn entry(&mut self) -> Entry {
         match self {
-            Self::Accept { listener } => opcode::AcceptMulti::new(Fd(listener.raw()))
-                .flags(libc::SOCK_CLOEXEC)
-                .build(),
+            Self::Accept { listener } => {
+                opcode::AcceptMulti::new(Fd(listener.raw())).flags(libc::SOCK_CLOEXEC).build()
+            }
             Self::Connect { socket, address } => {
                 let (address, size) = (address.as_ptr().cast(), address.len());
                 opcode::Connect::new(Fd(socket.raw()), address, size).build()
@@ -206,11 +206,7 @@ impl Operation {
                     }
                 }
             }
-            Self::Send {
-                socket,
-                data,
-                zero_copy,
-            } => {
+            Self::Send { socket, data, zero_copy } => {
                 let fd = Fd(socket.raw());
                 let entry = zero_copy.as_ref().and_then(|state| state.entry(fd, data));
                 entry.unwrap_or_else(|| send_entry(fd, data))
@@ -315,11 +311,7 @@ fn advance(family: Family, data: &mut Vectored, result: i32, cancelled: bool) ->
         // A signal interrupted the worker thread before it transferred anything. Retry.
         Err(_) if result == -libc::EINTR && !cancelled => Progress::Part,
         Err(error) => Progress::Failed(error),
-        Ok(0) => Progress::Failed(if cancelled {
-            IoError::Cancelled
-        } else {
-            IoError::Stuck
-        }),
+        Ok(0) => Progress::Failed(if cancelled { IoError::Cancelled } else { IoError::Stuck }),
         Ok(moved) => {
             data.advance(moved);
             match (data.is_done(), cancelled) {
@@ -338,13 +330,9 @@ fn send_entry(fd: Fd, data: &mut Vectored) -> Entry {
     match data.fill_window(usize::MAX) {
         [only] => {
             let size = u32::try_from(only.iov_len).expect("bounded by VECTORED_SIZE_MAX");
-            opcode::Send::new(fd, only.iov_base.cast_const().cast(), size)
-                .flags(SEND_FLAGS)
-                .build()
+            opcode::Send::new(fd, only.iov_base.cast_const().cast(), size).flags(SEND_FLAGS).build()
         }
-        _ => opcode::SendMsg::new(fd, data.header())
-            .flags(SEND_FLAGS.unsigned_abs())
-            .build(),
+        _ => opcode::SendMsg::new(fd, data.header()).flags(SEND_FLAGS.unsigned_abs()).build(),
     }
 }
 
@@ -359,9 +347,7 @@ impl Write {
 
     fn entry(&mut self) -> Entry {
         match self.slot {
-            Some(slot) => self
-                .entry_for(Fd(slot.into()))
-                .flags(squeue::Flags::FIXED_FILE),
+            Some(slot) => self.entry_for(Fd(slot.into())).flags(squeue::Flags::FIXED_FILE),
             None => self.entry_for(Fd(self.file.raw())),
         }
     }
@@ -380,10 +366,9 @@ impl Write {
                         .offset(position)
                         .rw_flags(flags)
                         .build(),
-                    None => opcode::Write::new(fd, start, size)
-                        .offset(position)
-                        .rw_flags(flags)
-                        .build(),
+                    None => {
+                        opcode::Write::new(fd, start, size).offset(position).rw_flags(flags).build()
+                    }
                 }
             }
             (window, region) => {
@@ -430,10 +415,7 @@ impl Write {
 impl Read {
     /// The address, size and file position of what is left to read.
     pub(super) fn remaining(&self) -> (*mut u8, u32, u64) {
-        let buffer = self
-            .buffer
-            .as_ref()
-            .expect("the buffer stays until the read is done");
+        let buffer = self.buffer.as_ref().expect("the buffer stays until the read is done");
         assert!(self.done < self.size && self.size <= buffer.size());
         // The whole buffer, not `size`: a direct read takes whole sectors.
         let size = u32::try_from(buffer.size() - self.done).expect("bounded by READ_SIZE_MAX");
@@ -443,9 +425,7 @@ impl Read {
 
     fn entry(&self) -> Entry {
         let (start, size, position) = self.remaining();
-        opcode::Read::new(Fd(self.file.raw()), start, size)
-            .offset(position)
-            .build()
+        opcode::Read::new(Fd(self.file.raw()), start, size).offset(position).build()
     }
 
     fn step(&mut self, result: i32, cancelled: bool) -> Step {
@@ -459,20 +439,13 @@ impl Read {
         // there would fail as unaligned.
         let ended = count == 0 || (self.file.is_direct() && !self.done.is_multiple_of(SECTOR_SIZE));
         if self.done >= self.size || ended {
-            let buffer = self
-                .buffer
-                .take()
-                .expect("the buffer stays until the read is done");
+            let buffer = self.buffer.take().expect("the buffer stays until the read is done");
             let size = self.done.min(self.size);
             // SAFETY: the completions have reported `done` bytes written from the buffer's start.
             let bytes = unsafe { buffer.into_bytes(size) };
             return Step::Done(Ok(Outcome::Read(bytes)));
         }
-        if cancelled {
-            Step::Done(Err(IoError::Cancelled))
-        } else {
-            Step::Again
-        }
+        if cancelled { Step::Done(Err(IoError::Cancelled)) } else { Step::Again }
     }
 }
 

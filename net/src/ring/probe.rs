@@ -112,9 +112,7 @@ impl Probe {
     /// Whether `lever` is used.
     #[must_use]
     pub fn uses(&self, lever: Lever) -> bool {
-        self.levers
-            .iter()
-            .any(|(at, state)| *at == lever && *state == Use::Used)
+        self.levers.iter().any(|(at, state)| *at == lever && *state == Use::Used)
     }
 
     /// Every lever and its state.
@@ -123,10 +121,7 @@ impl Probe {
     }
 
     pub(super) fn note(&mut self, lever: Lever, state: Use) {
-        assert!(
-            !self.levers.iter().any(|(at, _)| *at == lever),
-            "{lever:?} noted twice"
-        );
+        assert!(!self.levers.iter().any(|(at, _)| *at == lever), "{lever:?} noted twice");
         self.levers.push((lever, state));
     }
 
@@ -235,9 +230,7 @@ impl RingError {
     pub(super) fn of(call: &'static str, error: &io::Error) -> Self {
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         match errno {
-            libc::EPERM | libc::EACCES => Self::Forbidden {
-                sysctl: read_sysctl(),
-            },
+            libc::EPERM | libc::EACCES => Self::Forbidden { sysctl: read_sysctl() },
             libc::ENOSYS => Self::Missing,
             libc::ENOMEM => Self::Memory { call },
             libc::EMFILE | libc::ENFILE => Self::Descriptors,
@@ -248,11 +241,7 @@ impl RingError {
 }
 
 fn read_sysctl() -> Option<u8> {
-    std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled")
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?.trim().parse().ok()
 }
 
 /// A ring's queue sizes and disabled optimisations.
@@ -297,19 +286,13 @@ pub(super) fn create(
     let uring = loop {
         if !flags.contains(&Lever::SingleIssuer) && flags.contains(&Lever::DeferTaskrun) {
             flags.retain(|lever| *lever != Lever::DeferTaskrun);
-            probe.note(
-                Lever::DeferTaskrun,
-                Use::Unused("it needs SingleIssuer".into()),
-            );
+            probe.note(Lever::DeferTaskrun, Use::Unused("it needs SingleIssuer".into()));
         }
         match build(setup, &flags, sqpoll) {
             Ok(uring) => break uring,
             // Retry without the newest flag, which is the most likely to be unsupported.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) && !flags.is_empty() => {
-                probe.note(
-                    flags.remove(0),
-                    Use::Unused("not supported by this kernel".into()),
-                );
+                probe.note(flags.remove(0), Use::Unused("not supported by this kernel".into()));
             }
             Err(error) => return Err(RingError::of("setting up the queues", &error)),
         }
@@ -381,23 +364,12 @@ fn check_requirements(uring: &IoUring) -> Result<(), RingError> {
     ];
     let params = uring.params();
     let features = [
-        (
-            params.is_feature_nodrop(),
-            "completions that are never dropped (NODROP)",
-        ),
-        (
-            params.is_feature_submit_stable(),
-            "stable submissions (SUBMIT_STABLE)",
-        ),
-        (
-            params.is_feature_fast_poll(),
-            "polling of sockets (FAST_POLL)",
-        ),
+        (params.is_feature_nodrop(), "completions that are never dropped (NODROP)"),
+        (params.is_feature_submit_stable(), "stable submissions (SUBMIT_STABLE)"),
+        (params.is_feature_fast_poll(), "polling of sockets (FAST_POLL)"),
         (params.is_feature_ext_arg(), "a timeout on waits (EXT_ARG)"),
     ];
-    let operations = operations
-        .into_iter()
-        .map(|(code, what)| (known.is_supported(code), what));
+    let operations = operations.into_iter().map(|(code, what)| (known.is_supported(code), what));
     match operations.chain(features).find(|(has, _)| !has) {
         Some((_, what)) => Err(RingError::TooOld { what }),
         None => Ok(()),
@@ -416,9 +388,7 @@ mod tests {
             RingError::Forbidden { sysctl: None },
             RingError::Missing,
             RingError::TooOld { what: "fsync" },
-            RingError::Memory {
-                call: "registering buffers",
-            },
+            RingError::Memory { call: "registering buffers" },
             RingError::Descriptors,
         ];
         for error in errors {
@@ -436,12 +406,6 @@ mod tests {
         assert_eq!(of(libc::ENOMEM), RingError::Memory { call: "setup" });
         assert_eq!(of(libc::EMFILE), RingError::Descriptors);
         assert_eq!(of(libc::EBADR), RingError::Lost);
-        assert_eq!(
-            of(libc::EINVAL),
-            RingError::Other {
-                call: "setup",
-                errno: libc::EINVAL
-            }
-        );
+        assert_eq!(of(libc::EINVAL), RingError::Other { call: "setup", errno: libc::EINVAL });
     }
 }

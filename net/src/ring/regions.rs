@@ -82,9 +82,7 @@ impl Ring {
     /// ordinary writes. The reason is returned only the first time.
     pub fn register(&mut self, regions: impl Iterator<Item = Region> + Clone) -> Option<String> {
         match regions.clone().count() > self.regions.count() {
-            true => regions
-                .filter_map(|region| self.register_one(region))
-                .last(),
+            true => regions.filter_map(|region| self.register_one(region)).last(),
             false => None,
         }
     }

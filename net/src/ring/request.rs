@@ -19,24 +19,13 @@ pub const READ_SIZE_MAX: usize = 1 << 30;
 impl Ring {
     /// Accepts connections until an error or cancellation. Each yields `Accepted`.
     pub fn accept(&mut self, token: Token, listener: &Socket) -> OperationId {
-        self.launch(
-            token,
-            Operation::Accept {
-                listener: listener.clone(),
-            },
-        )
+        self.launch(token, Operation::Accept { listener: listener.clone() })
     }
 
     /// Connects a socket from `Socket::stream` to `address`. Completes with `Connected`.
     pub fn connect(&mut self, token: Token, socket: &Socket, address: SocketAddr) -> OperationId {
         let address = Box::new(address.into());
-        self.launch(
-            token,
-            Operation::Connect {
-                socket: socket.clone(),
-                address,
-            },
-        )
+        self.launch(token, Operation::Connect { socket: socket.clone(), address })
     }
 
     /// Receives until the end of the stream (`Ended`), an error or a cancellation, yielding
@@ -58,13 +47,7 @@ impl Ring {
         } else {
             ReceiveMode::OnceIntoOwn(self.own_buffer())
         };
-        self.launch(
-            token,
-            Operation::Receive {
-                socket: socket.clone(),
-                mode,
-            },
-        )
+        self.launch(token, Operation::Receive { socket: socket.clone(), mode })
     }
 
     /// Returns an unused private receive buffer, allocating one if necessary.
@@ -94,14 +77,7 @@ impl Ring {
         if let Some(count) = &mut self.inline_send_count {
             *count += usize::from(zero_copy.is_none() && data.size() <= INLINE_SEND_SIZE_MAX);
         }
-        self.launch(
-            token,
-            Operation::Send {
-                socket: socket.clone(),
-                zero_copy,
-                data,
-            },
-        )
+        self.launch(token, Operation::Send { socket: socket.clone(), zero_copy, data })
     }
 
     /// Writes all of `buffers` contiguously at `position`, and completes with `Written`. For direct
@@ -119,10 +95,7 @@ impl Ring {
         mode: WriteMode,
     ) -> OperationId {
         let data = self.load(buffers);
-        assert!(
-            !file.is_direct() || data.is_aligned(position),
-            "a direct write is aligned"
-        );
+        assert!(!file.is_direct() || data.is_aligned(position), "a direct write is aligned");
         self.note_load();
         // Segments are not registered: one may be closed and locked again within a turn, before the
         // table could release it.
@@ -163,22 +136,10 @@ impl Ring {
         buffer: Option<BytesMut>,
     ) -> OperationId {
         assert!(size > 0 && size <= READ_SIZE_MAX, "a read of {size} bytes");
-        assert!(
-            !file.is_direct() || vectored::is_aligned(position),
-            "a direct read is aligned"
-        );
+        assert!(!file.is_direct() || vectored::is_aligned(position), "a direct read is aligned");
         let buffer = Some(ReadMemory::new(size, buffer));
         let file = file.clone();
-        self.launch(
-            token,
-            Operation::Read(Read {
-                file,
-                position,
-                buffer,
-                size,
-                done: 0,
-            }),
-        )
+        self.launch(token, Operation::Read(Read { file, position, buffer, size, done: 0 }))
     }
 
     /// Requests cancellation of an operation. Its last completion still arrives, with `Cancelled`

@@ -133,10 +133,7 @@ impl Spin {
         if let SpinMode::Adaptive(limit) = &mut mode {
             *limit = limit.saturating_mul(DUE_FACTOR);
         }
-        Self {
-            pays_for_contention: true,
-            ..Self::new(mode)
-        }
+        Self { pays_for_contention: true, ..Self::new(mode) }
     }
 
     /// How many nanoseconds to spin before sleeping; 0 means sleep at once.
@@ -151,10 +148,7 @@ impl Spin {
         }
         let (span, price) = if self.hit_share >= WHOLE / 2 {
             let span_min = SPAN_NS_MIN.min(self.limit_ns);
-            let span = self
-                .hit_delay_ns
-                .saturating_mul(3)
-                .clamp(span_min, self.limit_ns);
+            let span = self.hit_delay_ns.saturating_mul(3).clamp(span_min, self.limit_ns);
             (span, span)
         } else {
             (self.limit_ns, self.limit_ns << self.failed_trial_count)

@@ -32,12 +32,7 @@ fn ring() -> Ring {
 }
 
 fn ring_with(buffer_count: u16, buffer_size: u32) -> Ring {
-    open(&RingOptions {
-        buffer_count,
-        buffer_size,
-        ..RingOptions::default()
-    })
-    .unwrap()
+    open(&RingOptions { buffer_count, buffer_size, ..RingOptions::default() }).unwrap()
 }
 
 /// Two ends of one loopback connection.
@@ -45,10 +40,7 @@ fn pair() -> (Socket, Socket) {
     let listener = std::net::TcpListener::bind(ANYWHERE).unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let far = listener.accept().unwrap().0;
-    (
-        Socket::from(OwnedFd::from(near)),
-        Socket::from(OwnedFd::from(far)),
-    )
+    (Socket::from(OwnedFd::from(near)), Socket::from(OwnedFd::from(far)))
 }
 
 /// Waits for exactly one completion.
@@ -119,10 +111,7 @@ fn the_probe_explains_unused_optimisations() {
     let lost_before = lost(&ring);
     for lever in Lever::ALL {
         let options = RingOptions {
-            setup: RingSetup {
-                without: vec![lever],
-                ..RingOptions::default().setup
-            },
+            setup: RingSetup { without: vec![lever], ..RingOptions::default().setup },
             ..RingOptions::default()
         };
         let mut ring = open(&options).unwrap();
@@ -143,25 +132,14 @@ fn the_probe_explains_unused_optimisations() {
 
 #[test]
 fn a_ring_works_without_optimisations() {
-    let setup = RingSetup {
-        without: Lever::ALL.to_vec(),
-        ..RingOptions::default().setup
-    };
-    let mut ring = open(&RingOptions {
-        setup,
-        ..RingOptions::default()
-    })
-    .unwrap();
+    let setup = RingSetup { without: Lever::ALL.to_vec(), ..RingOptions::default().setup };
+    let mut ring = open(&RingOptions { setup, ..RingOptions::default() }).unwrap();
     echo_once(&mut ring);
 }
 
 fn echo_once(ring: &mut Ring) {
     let (near, far) = pair();
-    ring.send(
-        Token(1),
-        &near,
-        [Bytes::from_static(b"hello"), Bytes::from_static(b" ring")],
-    );
+    ring.send(Token(1), &near, [Bytes::from_static(b"hello"), Bytes::from_static(b" ring")]);
     ring.receive(Token(2), &far);
     let mut got = Vec::new();
     while got.len() < 10 || ring.in_flight() > 1 {
@@ -184,11 +162,7 @@ fn echo_once(ring: &mut Ring) {
 #[test]
 fn a_waker_ends_a_sleep_from_another_thread() {
     for spin in [SpinMode::Never, SpinMode::default(), SpinMode::Always] {
-        let mut ring = open(&RingOptions {
-            spin,
-            ..RingOptions::default()
-        })
-        .unwrap();
+        let mut ring = open(&RingOptions { spin, ..RingOptions::default() }).unwrap();
         for round in 0..20 {
             let waker = ring.waker();
             let other = thread::spawn(move || {
@@ -206,11 +180,7 @@ fn a_waker_ends_a_sleep_from_another_thread() {
 #[test]
 fn an_idle_wait_times_out() {
     for spin in [SpinMode::Never, SpinMode::default(), SpinMode::Always] {
-        let mut ring = open(&RingOptions {
-            spin,
-            ..RingOptions::default()
-        })
-        .unwrap();
+        let mut ring = open(&RingOptions { spin, ..RingOptions::default() }).unwrap();
         for timeout in [Duration::ZERO, Duration::from_millis(5)] {
             let started = clock::now();
             let mut none = Vec::new();
@@ -222,16 +192,8 @@ fn an_idle_wait_times_out() {
 
 #[test]
 fn more_operations_than_the_queues_hold_all_complete() {
-    let setup = RingSetup {
-        submission_count: 4,
-        completion_count: 8,
-        without: Vec::new(),
-    };
-    let mut ring = open(&RingOptions {
-        setup,
-        ..RingOptions::default()
-    })
-    .unwrap();
+    let setup = RingSetup { submission_count: 4, completion_count: 8, without: Vec::new() };
+    let mut ring = open(&RingOptions { setup, ..RingOptions::default() }).unwrap();
     let file = scratch("queues", 4096);
     for token in 0..500 {
         ring.read(Token(token), &file, 0, 100);
@@ -249,14 +211,9 @@ fn more_operations_than_the_queues_hold_all_complete() {
 /// Creates an unlinked temporary file of `size` zero bytes.
 fn scratch(name: &str, size: u64) -> File {
     let path = std::env::temp_dir().join(format!("ringwood-{name}-{}", std::process::id()));
-    let mut file = std::fs::File::options()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(&path)
-        .unwrap();
-    file.write_all(&vec![0; usize::try_from(size).unwrap()])
-        .unwrap();
+    let mut file =
+        std::fs::File::options().read(true).write(true).create_new(true).open(&path).unwrap();
+    file.write_all(&vec![0; usize::try_from(size).unwrap()]).unwrap();
     std::fs::remove_file(path).unwrap();
     File::from(OwnedFd::from(file))
 }

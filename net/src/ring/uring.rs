@@ -133,10 +133,7 @@ impl Engine {
         };
         // SAFETY: the kernel rejects addresses that this process has not mapped, and pins the pages
         // of the others. It only reads them, for writes that use this index.
-        unsafe {
-            self.submitter
-                .register_buffers_update(u32::from(number), &[region], None)
-        }
+        unsafe { self.submitter.register_buffers_update(u32::from(number), &[region], None) }
     }
 
     /// Hands the receive buffers to the kernel.
@@ -147,8 +144,7 @@ impl Engine {
         let address = pool.entries_address();
         // SAFETY: the entries are aligned to a page and the caller keeps them alive.
         unsafe {
-            self.submitter
-                .register_buf_ring_with_flags(address, pool.count(), BUFFER_GROUP, 0)
+            self.submitter.register_buf_ring_with_flags(address, pool.count(), BUFFER_GROUP, 0)
         }
         .map_err(|error| RingError::of("registering the receive buffers", &error))
     }
@@ -285,10 +281,7 @@ impl Engine {
         let submitter = &self.submitter;
         let mut flags = flags | EnterFlags::GETEVENTS;
         // Receives are always pending, so the kernel would account an idle node's sleep as iowait.
-        flags.set(
-            EnterFlags::NO_IOWAIT,
-            self.uring.params().is_feature_no_iowait(),
-        );
+        flags.set(EnterFlags::NO_IOWAIT, self.uring.params().is_feature_no_iowait());
         let entered = match (want, timeout) {
             (0, _) | (_, None) => {
                 // SAFETY: no argument is passed. GETEVENTS always: deferred work runs only then.
@@ -303,10 +296,7 @@ impl Engine {
                 unsafe { submitter.enter(submit, want, flags, Some(&args)) }
             }
         };
-        match entered
-            .as_ref()
-            .map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
-        {
+        match entered.as_ref().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO)) {
             // A timeout or signal is not a failure. Entries refused for lack of memory or of
             // completion queue space stay queued for the next `enter`.
             Ok(_) | Err(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY) => Ok(()),

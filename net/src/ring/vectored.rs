@@ -52,8 +52,7 @@ impl Vectored {
     /// If there is nothing in them, or more than `VECTORED_SIZE_MAX`.
     pub(super) fn load(&mut self, buffers: impl IntoIterator<Item = Bytes>) {
         assert!(self.buffers.is_empty(), "loaded twice");
-        self.buffers
-            .extend(buffers.into_iter().filter(|buffer| !buffer.is_empty()));
+        self.buffers.extend(buffers.into_iter().filter(|buffer| !buffer.is_empty()));
         self.size = self.buffers.iter().map(|buffer| buffer.len() as u64).sum();
         assert!(self.size > 0, "nothing to send or write");
         assert!(self.size <= VECTORED_SIZE_MAX, "too much for one operation");
@@ -111,10 +110,7 @@ impl Vectored {
             self.skip = 0;
         }
         self.done += count as u64;
-        assert!(
-            self.done <= self.size,
-            "the kernel reported more bytes than were submitted"
-        );
+        assert!(self.done <= self.size, "the kernel reported more bytes than were submitted");
     }
 
     /// Replaces the buffers by a copy of what is not transferred yet.
@@ -137,10 +133,7 @@ impl Vectored {
             left -= piece.len();
             // `iov_base` is a mutable pointer, but sends and writes only read through it.
             let iov_base = piece.as_ptr().cast_mut().cast();
-            self.window.push(libc::iovec {
-                iov_base,
-                iov_len: piece.len(),
-            });
+            self.window.push(libc::iovec { iov_base, iov_len: piece.len() });
         }
         &self.window
     }
@@ -163,10 +156,7 @@ mod tests {
     use super::*;
 
     fn window(data: &mut Vectored) -> Vec<usize> {
-        data.fill_window(usize::MAX)
-            .iter()
-            .map(|piece| piece.iov_len)
-            .collect()
+        data.fill_window(usize::MAX).iter().map(|piece| piece.iov_len).collect()
     }
 
     #[test]

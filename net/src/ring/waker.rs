@@ -67,11 +67,7 @@ pub(super) struct WakeState {
 impl WakeState {
     pub(super) fn new() -> Result<Arc<Self>, Errno> {
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
-        Ok(Arc::new(Self {
-            state: AtomicU8::new(AWAKE),
-            eventfd,
-            bells: OnceLock::new(),
-        }))
+        Ok(Arc::new(Self { state: AtomicU8::new(AWAKE), eventfd, bells: OnceLock::new() }))
     }
 
     /// Leaves the wake-ups of workers to the ring.
@@ -84,9 +80,7 @@ impl WakeState {
     }
 
     pub(super) fn waker(self: &Arc<Self>) -> Waker {
-        Waker {
-            wake_state: Arc::clone(self),
-        }
+        Waker { wake_state: Arc::clone(self) }
     }
 
     pub(super) fn eventfd(&self) -> &OwnedFd {
@@ -101,9 +95,7 @@ impl WakeState {
     /// Marks the ring as asleep, so that wakers write the eventfd. Returns false if a wake-up is
     /// already pending; the ring must then not sleep.
     pub(super) fn prepare_sleep(&self) -> bool {
-        self.state
-            .compare_exchange(AWAKE, ASLEEP, Ordering::AcqRel, Ordering::Acquire)
-            .is_ok()
+        self.state.compare_exchange(AWAKE, ASLEEP, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Marks the ring as awake, and returns whether a wake-up was pending.

@@ -70,9 +70,7 @@ impl Acceptor {
     pub(crate) fn start(plan: Plan) -> io::Result<Self> {
         let listener = std::net::TcpListener::from(plan.listener.as_fd().try_clone_to_owned()?);
         listener.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = {
             let _context = runtime.enter();
             TcpListener::from_std(listener)
@@ -86,26 +84,24 @@ impl Acceptor {
             }
         };
         let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new()
-            .name("tls".into())
-            .spawn(move || {
-                let _abort = AbortOnPanic;
-                let failed = async {
-                    while !plan.shards_stopping.load(Ordering::Acquire) {
-                        sleep(CHECK_INTERVAL).await;
-                    }
-                };
-                runtime.block_on(async {
-                    tokio::select! {
-                        _ = stopped => {}
-                        () = failed => {}
-                        () = accept(listener, &plan) => {}
-                        () = reload(&plan.security) => {}
-                    }
-                });
-                drop(plan);
-                runtime.shutdown_background();
-            })?;
+        let thread = std::thread::Builder::new().name("tls".into()).spawn(move || {
+            let _abort = AbortOnPanic;
+            let failed = async {
+                while !plan.shards_stopping.load(Ordering::Acquire) {
+                    sleep(CHECK_INTERVAL).await;
+                }
+            };
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = stopped => {}
+                    () = failed => {}
+                    () = accept(listener, &plan) => {}
+                    () = reload(&plan.security) => {}
+                }
+            });
+            drop(plan);
+            runtime.shutdown_background();
+        })?;
         Ok(Self(Some((stop, thread))))
     }
 }
@@ -122,12 +118,9 @@ impl Drop for Acceptor {
 /// Handshakes may use half of the client memory and a quarter of the file descriptors. Beyond that the
 /// oldest is dropped, so stalled ones cannot lock out a peer.
 async fn accept(listener: TcpListener, plan: &Plan) {
-    let descriptors = getrlimit(Resource::Nofile)
-        .current
-        .map_or(usize::MAX, |it| it as usize);
-    let count_max = STRANGER_COUNT_MAX
-        .min(plan.client_memory / 2 / HANDSHAKE_SIZE_MAX)
-        .min(descriptors / 4);
+    let descriptors = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |it| it as usize);
+    let count_max =
+        STRANGER_COUNT_MAX.min(plan.client_memory / 2 / HANDSHAKE_SIZE_MAX).min(descriptors / 4);
     let mut pending: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         let accepted = listener.accept().await;
@@ -236,11 +229,7 @@ async fn reload(security: &Security) {
             ));
         }
         let is_repeated = result.as_ref().err() == failure.as_ref();
-        failure_count = if is_repeated {
-            failure_count.saturating_add(1)
-        } else {
-            0
-        };
+        failure_count = if is_repeated { failure_count.saturating_add(1) } else { 0 };
         failure = result.err();
         // A certificate and its key are replaced one after the other, so one failure means nothing.
         if let (Some(error), 1) = (&failure, failure_count) {

@@ -162,15 +162,9 @@ mod tests {
             trail.events.list.len() > before
         };
         assert_eq!((0..500).filter(|_| record(0, Kind::Denial, 0)).count(), 20);
-        assert_eq!(
-            (1..=200).filter(|it| record(0, Kind::Denial, *it)).count(),
-            80
-        );
+        assert_eq!((1..=200).filter(|it| record(0, Kind::Denial, *it)).count(), 80);
         assert!(record(0, Kind::Change, 0) && record(1, Kind::Denial, 0));
         assert!(!(2..3000).all(|it| record(it, Kind::Login, 0)));
-        assert_eq!(
-            trail.events.dropped,
-            [(Kind::Login, 1), (Kind::Denial, 600)].into()
-        );
+        assert_eq!(trail.events.dropped, [(Kind::Login, 1), (Kind::Denial, 600)].into());
     }
 }

@@ -25,9 +25,8 @@ pub(super) fn principal(der: &[u8]) -> Result<Principal, String> {
     let certificate = parse(der)?;
     let subject = certificate.subject();
     let names: Vec<_> = subject.iter_common_name().map(text).collect();
-    let is_node = subject
-        .iter_organizational_unit()
-        .any(|it| text(it).as_deref() == Some(NODE_UNIT));
+    let is_node =
+        subject.iter_organizational_unit().any(|it| text(it).as_deref() == Some(NODE_UNIT));
     // A CA that fixes the other attributes must not vouch for another subject, or for a token's user.
     let poses = |name: &str| subject.iter_attributes().count() > 1 && is_derived(name);
     let principal = match &names[..] {
@@ -158,8 +157,5 @@ pub(super) fn check_authority(der: &[u8]) -> Result<(), String> {
 pub(super) fn validity(der: &[u8]) -> Result<(i64, i64), String> {
     let certificate = parse(der)?;
     let validity = certificate.validity();
-    Ok((
-        validity.not_before.timestamp(),
-        validity.not_after.timestamp(),
-    ))
+    Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
 }

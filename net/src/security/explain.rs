@@ -75,9 +75,5 @@ pub(super) fn failure(error: &Error, own: &str, remote: &str) -> String {
 /// Why a server's handshake failed; `None` if the client merely left.
 #[must_use]
 pub fn handshake_failure(error: &io::Error) -> Option<String> {
-    Some(failure(
-        error.get_ref()?.downcast_ref()?,
-        "this node's",
-        "the caller's",
-    ))
+    Some(failure(error.get_ref()?.downcast_ref()?, "this node's", "the caller's"))
 }

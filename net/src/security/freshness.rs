@@ -55,10 +55,6 @@ impl Freshness {
     }
 
     pub(crate) async fn until(&self, condition: impl Fn(&Self) -> bool) {
-        let _ = self
-            .changed
-            .subscribe()
-            .wait_for(|()| condition(self))
-            .await;
+        let _ = self.changed.subscribe().wait_for(|()| condition(self)).await;
     }
 }

@@ -164,8 +164,7 @@ impl Security {
         resource: Resource,
         name: &str,
     ) -> bool {
-        self.policy()
-            .allows(principal, Need::On(right, resource, name))
+        self.policy().allows(principal, Need::On(right, resource, name))
     }
 
     /// Whether the principal may see the nodes, and the names and offsets of the logs.
@@ -203,9 +202,7 @@ impl Security {
         }
         let needed = freshness.state().access_revision;
         let wait = freshness.until(|it| it.enforced() >= needed);
-        Box::pin(tokio::time::timeout(REVOCATION_WAIT, wait))
-            .await
-            .is_ok()
+        Box::pin(tokio::time::timeout(REVOCATION_WAIT, wait)).await.is_ok()
     }
 
     /// Whether a peer knows of a revocation that this node lacks.
@@ -249,9 +246,7 @@ impl Security {
         let mut reported_at = lock(&self.0.reported_at);
         if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             *reported_at = Some(Instant::now());
-            self.0
-                .notices
-                .report(format!("refused a {what} from {from}: {cause}"));
+            self.0.notices.report(format!("refused a {what} from {from}: {cause}"));
         }
     }
 
@@ -291,9 +286,6 @@ impl Security {
 
     /// The credentials for connections to nodes; `None` for plaintext.
     pub(crate) fn dialling(&self) -> Option<&Tls> {
-        self.0
-            .tls
-            .as_ref()
-            .filter(|_| self.0.mode != TlsMode::Allow)
+        self.0.tls.as_ref().filter(|_| self.0.mode != TlsMode::Allow)
     }
 }

@@ -71,10 +71,8 @@ enum Contents {
 
 impl Contents {
     fn of(bytes: &[u8]) -> Result<Self, &'static str> {
-        let armoured = format!(
-            "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
-            normalise(bytes)
-        );
+        let armoured =
+            format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", normalise(bytes));
         let is_base64 = armoured.matches("-----").count() == 4 && !is_der(bytes);
         let decoded = CertificateDer::from_pem_slice(armoured.as_bytes()).ok();
         let bytes = decoded.as_deref().filter(|_| is_base64).unwrap_or(bytes);
@@ -139,10 +137,7 @@ const NO_KEY: &str = "the file holds no PEM private key; give a file with 'BEGIN
 
 /// The labels of PEM blocks that are mistaken for a certificate or a key.
 const OTHER_LABELS: [(&str, &str); 5] = [
-    (
-        "REQUEST-----",
-        "this is a certificate request; give the signed certificate",
-    ),
+    ("REQUEST-----", "this is a certificate request; give the signed certificate"),
     (
         "PKCS7-----",
         "this is a PKCS #7 bundle; convert it with 'openssl pkcs7 -in FILE -print_certs'",
@@ -151,14 +146,8 @@ const OTHER_LABELS: [(&str, &str); 5] = [
         "TRUSTED CERTIFICATE-----",
         "the certificate has OpenSSL trust settings; remove them with 'openssl x509 -in FILE'",
     ),
-    (
-        "OPENSSH PRIVATE KEY-----",
-        "this is an OpenSSH key; give the TLS key or certificate",
-    ),
-    (
-        "PUBLIC KEY-----",
-        "this is a public key; give the private key or the certificate",
-    ),
+    ("OPENSSH PRIVATE KEY-----", "this is an OpenSSH key; give the TLS key or certificate"),
+    ("PUBLIC KEY-----", "this is a public key; give the private key or the certificate"),
 ];
 
 fn other_label(text: &str) -> Option<&'static str> {
@@ -166,9 +155,7 @@ fn other_label(text: &str) -> Option<&'static str> {
     let is_altered = !text.lines().any(|it| it.starts_with("-----BEGIN "));
     let altered =
         "the BEGIN line has text before it, or lacks its five hyphens; copy the file again";
-    found
-        .map(|(_, cause)| *cause)
-        .or(is_altered.then_some(altered))
+    found.map(|(_, cause)| *cause).or(is_altered.then_some(altered))
 }
 
 /// One or more certificates, back to back.
@@ -234,10 +221,8 @@ mod tests {
         for _ in 0..500 {
             let mut pick =
                 |options: &[&'static str]| options[random.next_u32() as usize % options.len()];
-            let (indent, end) = (
-                pick(&["", "  ", "\t"]),
-                pick(&["\n", "\r\n", "\r", " \n", "\n\n", "\\n"]),
-            );
+            let (indent, end) =
+                (pick(&["", "  ", "\t"]), pick(&["\n", "\r\n", "\r", " \n", "\n\n", "\\n"]));
             let lines = [
                 "subject=é",
                 "-----BEGIN CERTIFICATE-----",
@@ -260,14 +245,8 @@ mod tests {
 
     #[test]
     fn joined_lines_are_split_and_comments_stay_comments() {
-        let block = |end| {
-            [
-                "-----BEGIN CERTIFICATE-----",
-                "AQID",
-                "-----END CERTIFICATE-----",
-            ]
-            .join(end)
-        };
+        let block =
+            |end| ["-----BEGIN CERTIFICATE-----", "AQID", "-----END CERTIFICATE-----"].join(end);
         for end in ["\n", " ", "", "\\r\\n"] {
             let block = block(end);
             for (text, count) in [
@@ -277,11 +256,7 @@ mod tests {
                 (format!("old: {block}\n{block}"), 1),
             ] {
                 let found = certificates(text.as_bytes()).expect(&text);
-                assert_eq!(
-                    found,
-                    vec![CertificateDer::from(vec![1, 2, 3]); count],
-                    "{text}"
-                );
+                assert_eq!(found, vec![CertificateDer::from(vec![1, 2, 3]); count], "{text}");
             }
         }
     }
@@ -291,19 +266,10 @@ mod tests {
         for (bytes, cause) in [
             (&b"\x30\x82\x04\x10\x02\x01\x03\x30\x82"[..], "PKCS #12"),
             (b"MIIEEAIBAzCC", "PKCS #12"),
-            (
-                b"\x30\x80\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02",
-                "PKCS #7",
-            ),
-            (
-                b"\x30\x81\xec\x30\x57\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d",
-                "passphrase",
-            ),
+            (b"\x30\x80\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", "PKCS #7"),
+            (b"\x30\x81\xec\x30\x57\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d", "passphrase"),
             (b"\xfe\xed\xfe\xed\0\0\0\x02", "Java keystore"),
-            (
-                b"-----BEGIN PUBLIC KEY-----\nAQID\n-----END PUBLIC KEY-----",
-                "public key",
-            ),
+            (b"-----BEGIN PUBLIC KEY-----\nAQID\n-----END PUBLIC KEY-----", "public key"),
             (b"> -----BEGIN X-----", "text before it"),
             (b"", "holds no"),
         ] {

@@ -51,12 +51,7 @@ impl Session {
     fn new(mut connection: Connection, expected: Option<Expected>) -> Self {
         // Callers bound what they pass to `encrypt`.
         connection.set_buffer_limit(None);
-        Self {
-            connection: Box::new(connection),
-            expected,
-            server: None,
-            has_failed: false,
-        }
+        Self { connection: Box::new(connection), expected, server: None, has_failed: false }
     }
 
     /// Whether the handshake is complete, and the remote end is the expected one.
@@ -133,9 +128,7 @@ impl Session {
         let size: usize = plaintext.iter().map(Bytes::len).sum();
         let mut ciphertext = Vec::with_capacity(size + size / 512 + 32);
         while self.connection.wants_write() {
-            self.connection
-                .write_tls(&mut ciphertext)
-                .expect("writing to memory does not fail");
+            self.connection.write_tls(&mut ciphertext).expect("writing to memory does not fail");
         }
         ciphertext.into()
     }

@@ -129,11 +129,7 @@ impl Tls {
 
     /// Checks that the certificate is this node's.
     pub(crate) fn check_node(&self, name: &str) -> Result<(), TlsError> {
-        check_principal(
-            &self.0.paths[1],
-            &self.principal(),
-            &Principal::Node(name.to_owned()),
-        )
+        check_principal(&self.0.paths[1], &self.principal(), &Principal::Node(name.to_owned()))
     }
 
     /// Makes new connections refuse the servers with these certificates. Returns whether they have changed.
@@ -210,16 +206,11 @@ fn any_host() -> ServerName<'static> {
 }
 
 fn at<E: Into<String>>(path: &Path) -> impl Fn(E) -> TlsError {
-    |cause| TlsError {
-        path: path.to_owned(),
-        cause: cause.into(),
-    }
+    |cause| TlsError { path: path.to_owned(), cause: cause.into() }
 }
 
 fn read(paths: &[PathBuf; 3]) -> Result<[Vec<u8>; 3], TlsError> {
-    let [ca, certificate, key] = paths
-        .each_ref()
-        .map(|path| pem::read(path).map_err(at(path)));
+    let [ca, certificate, key] = paths.each_ref().map(|path| pem::read(path).map_err(at(path)));
     // The other two paths are often derived from the certificate's.
     let certificate = certificate?;
     Ok([ca?, certificate, key?])
@@ -233,9 +224,7 @@ fn check_principal(path: &Path, found: &Principal, expected: &Principal) -> Resu
         ),
         _ => "keep the name when you renew it".into(),
     };
-    Err(at(path)(format!(
-        "the certificate is for {found}, not {expected}; {fix}"
-    )))
+    Err(at(path)(format!("the certificate is for {found}, not {expected}; {fix}")))
 }
 
 impl Loaded {
@@ -257,9 +246,7 @@ impl Loaded {
         let authorities = pem::certificates(&contents[0]).map_err(at(ca_path))?;
         for root in &authorities {
             certificate::check_authority(root).map_err(at(ca_path))?;
-            roots
-                .add(root.clone())
-                .map_err(|error| at(ca_path)(error.to_string()))?;
+            roots.add(root.clone()).map_err(|error| at(ca_path)(error.to_string()))?;
         }
         let roots = Arc::new(roots);
 
@@ -274,14 +261,12 @@ impl Loaded {
             .sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         let provider = Arc::new(provider);
         let invalid = |error| match error {
-            Error::InvalidCertificate(error) => at(path)(format!(
-                "the certificate {}",
-                explain::certificate_problem(&error)
-            )),
-            Error::InconsistentKeys(_) => at(key_path)(format!(
-                "this is not the key of {}; give its own key",
-                path.display()
-            )),
+            Error::InvalidCertificate(error) => {
+                at(path)(format!("the certificate {}", explain::certificate_problem(&error)))
+            }
+            Error::InconsistentKeys(_) => {
+                at(key_path)(format!("this is not the key of {}; give its own key", path.display()))
+            }
             _ => at(key_path)(UNSUPPORTED_KEY),
         };
         let key = pem::private_key(&contents[2]).map_err(at(key_path))?;
@@ -299,10 +284,8 @@ impl Loaded {
             checks_host: !is_node,
         };
         let now = AgreedTime::now();
-        let as_caller = callers
-            .verify_client_cert(leaf, intermediates, now)
-            .map(drop)
-            .map_err(invalid);
+        let as_caller =
+            callers.verify_client_cert(leaf, intermediates, now).map(drop).map_err(invalid);
         if is_node {
             as_caller.clone()?;
             callees
@@ -319,19 +302,14 @@ impl Loaded {
                 WebPkiClientVerifier::builder_with_provider(only.into(), Arc::clone(&provider));
             let verifier = verifier.build().expect("the root was added before");
             // While a CA is replaced or renewed, the file also has roots whose expiry does not matter.
-            if verifier
-                .verify_client_cert(leaf, intermediates, now)
-                .is_ok()
-            {
+            if verifier.verify_client_cert(leaf, intermediates, now).is_ok() {
                 issuers.extend(validity_of(root));
             }
             verifiers.push((certificate::authority(root).map_err(at(ca_path))?, verifier));
         }
         let root = issuers.into_iter().max_by_key(|(_, end)| *end);
-        let mut expiries = Expiries::new(
-            validity,
-            intermediates.iter().filter_map(validity_of).chain(root),
-        );
+        let mut expiries =
+            Expiries::new(validity, intermediates.iter().filter_map(validity_of).chain(root));
         expiries.own.id = Some(own.id);
 
         let [server, listener] = [callers, optional_callers].map(|callers| {

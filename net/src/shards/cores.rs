@@ -16,9 +16,7 @@ pub(crate) fn per_shard(is_polled: bool) -> usize {
 /// The CPUs in the calling thread's affinity mask.
 pub(crate) fn allowed() -> Vec<usize> {
     let mask = sched_getaffinity(None).unwrap_or_default();
-    (0..CpuSet::MAX_CPU)
-        .filter(|cpu| mask.is_set(*cpu))
-        .collect()
+    (0..CpuSet::MAX_CPU).filter(|cpu| mask.is_set(*cpu)).collect()
 }
 
 /// The CPUs for node number `node`, of `node_count` nodes that share this machine. Empty if the

@@ -84,10 +84,7 @@ impl Plan {
     pub(super) fn check_journals(&self) -> Result<(), DiskError> {
         let (mut missing, mut has_started) = (None, false);
         for shard in (0..created_count(&self.root, &self.founding)?).map(ShardId) {
-            let path = self
-                .root
-                .path()
-                .join(shard_directory(shard).unwrap_or_default());
+            let path = self.root.path().join(shard_directory(shard).unwrap_or_default());
             has_started |= path.exists() && self.directory(shard)?.has_started()?;
             missing = missing.or(Some(path.join(journal_name(0))).filter(|path| !path.exists()));
         }
@@ -100,21 +97,14 @@ impl Plan {
     /// Records that this many shards have journals. Call it before they run.
     pub(super) fn record_created(&self, count: u16) -> Result<(), DiskError> {
         if count > created_count(&self.root, &self.founding)? {
-            self.root
-                .replace_small(SHARDS_FILE, format!("{}\n", count).as_bytes())?;
+            self.root.replace_small(SHARDS_FILE, format!("{}\n", count).as_bytes())?;
         }
         Ok(())
     }
 
     /// Sets up the ring and recovers the journal, on the shard's thread.
     pub(super) fn open(&self, own: ShardPlan) -> Result<EventLoop, StartError> {
-        let ShardPlan {
-            id,
-            topology,
-            listener,
-            mesh,
-            control,
-        } = own;
+        let ShardPlan { id, topology, listener, mesh, control } = own;
         let mut options = self.ring.clone();
         if usize::from(topology.shard_count) > core_count() {
             options.spin = SpinMode::Never;
@@ -139,10 +129,7 @@ impl Plan {
             if !report.inactive.is_empty() {
                 notices.report(format!("polled mode: {report}"));
             }
-            let (wanted, cores) = (
-                usize::from(topology.shard_count) * thread_count,
-                core_count(),
-            );
+            let (wanted, cores) = (usize::from(topology.shard_count) * thread_count, core_count());
             if wanted >= cores && !report.active.is_empty() {
                 notices.report(format!(
                     "polled mode is slow without spare cores: it keeps {wanted} busy, two for each shard, \

@@ -94,11 +94,7 @@ impl Running {
         }
         let reports: Vec<_> = starting
             .iter()
-            .map(|(_, opened, _)| {
-                opened
-                    .recv()
-                    .expect("a thread reports, or aborts the process")
-            })
+            .map(|(_, opened, _)| opened.recv().expect("a thread reports, or aborts the process"))
             .collect();
         let (wakers, mut features): (Vec<_>, Vec<_>) =
             reports.into_iter().collect::<Result<_, _>>()?;
@@ -147,9 +143,7 @@ impl Shards {
         if running.mesh.shard_count() < topology.shard_count.into() {
             running.start_shards(&topology, None)?;
         }
-        running
-            .mesh
-            .command_all(|| Command::Topology(Arc::clone(&topology)));
+        running.mesh.command_all(|| Command::Topology(Arc::clone(&topology)));
         running.plan.board.set_topology(topology);
         Ok(())
     }
@@ -158,10 +152,7 @@ impl Shards {
     pub(crate) fn pause(&self) -> Pause {
         let ((is_running, running), (resume, resumed)) = (bounded(0), bounded(0));
         self.command_all(|| Command::Pause(is_running.clone(), resumed.clone()));
-        Pause {
-            running,
-            _resume: resume,
-        }
+        Pause { running, _resume: resume }
     }
 
     /// Pauses the shards, and sets the node's state aside. It blocks.
@@ -174,10 +165,7 @@ impl Shards {
             }
         }
         let entry = catalog_file::set_aside(&running.plan.root).map_err(|it| it.to_string())?;
-        let text = format!(
-            "{INFO_LABEL}this node's state is set aside in {}",
-            entry.display()
-        );
+        let text = format!("{INFO_LABEL}this node's state is set aside in {}", entry.display());
         running.plan.notices.report(text);
         Ok(pause)
     }
@@ -186,18 +174,14 @@ impl Shards {
         if let Some(running) = self.0.upgrade() {
             let frame = message.frame(ClusterTag::of(running.plan.config.cluster));
             let is_last = matches!(message, v2::Message::CallReply(reply) if reply.is_last != 0);
-            running
-                .mesh
-                .command(to.shard, Command::Reply { to, frame, is_last });
+            running.mesh.command(to.shard, Command::Reply { to, frame, is_last });
         }
     }
 
     /// Gives a new connection to shard 0. Returns false if the node has stopped.
     pub(crate) fn hand_over(&self, handover: Handover) -> bool {
         let running = self.0.upgrade();
-        running
-            .map(|it| it.mesh.hand_over(ShardId(0), handover))
-            .is_some()
+        running.map(|it| it.mesh.hand_over(ShardId(0), handover)).is_some()
     }
 
     /// Tells the shards to take the node's current grants.
@@ -281,10 +265,7 @@ impl Shards {
 
     /// The members that gossip knows.
     pub(crate) fn members(&self) -> Vec<Member> {
-        self.0
-            .upgrade()
-            .map(|running| running.plan.board.members())
-            .unwrap_or_default()
+        self.0.upgrade().map(|running| running.plan.board.members()).unwrap_or_default()
     }
 
     /// Keeps the directory locked while the result lives. `None` if the node has stopped.

@@ -103,9 +103,7 @@ impl Threads {
         let mut ending = self.ending.clone();
         let _ = ending.wait_for(|it| it.deadline.is_some()).await;
         let deadline = ending.borrow().deadline.unwrap_or_else(Instant::now);
-        let is_stuck = timeout_at(deadline.into(), ending.wait_for(|_| false))
-            .await
-            .is_err();
+        let is_stuck = timeout_at(deadline.into(), ending.wait_for(|_| false)).await.is_err();
         let failure = self.failures.try_recv().ok();
         self.result(failure.or(is_stuck.then_some(NodeFailure::Stuck)))
     }

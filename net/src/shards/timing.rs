@@ -22,21 +22,13 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    pub(crate) const DEFAULT: Self = Self {
-        election_min: ELECTION_MIN,
-        election_max: ELECTION_MAX,
-        read_lease: Duration::ZERO,
-    };
+    pub(crate) const DEFAULT: Self =
+        Self { election_min: ELECTION_MIN, election_max: ELECTION_MAX, read_lease: Duration::ZERO };
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        let Self {
-            election_min: min,
-            election_max: max,
-            read_lease: lease,
-        } = *self;
-        if let Some(bound) = [min, max]
-            .iter()
-            .find(|it| !(ELECTION_MIN..=ELECTION_MAX).contains(*it))
+        let Self { election_min: min, election_max: max, read_lease: lease } = *self;
+        if let Some(bound) =
+            [min, max].iter().find(|it| !(ELECTION_MIN..=ELECTION_MAX).contains(*it))
         {
             return Err(format!(
                 "an election timeout of {bound:?} is out of range; use {ELECTION_MIN:?} to {ELECTION_MAX:?}"
@@ -70,10 +62,7 @@ impl Timing {
             return Ok(());
         }
         std::thread::sleep(previous.min(LEASE_MAX).saturating_sub(self.read_lease));
-        root.replace_small(
-            LEASE_FILE,
-            format!("{}\n", self.read_lease.as_nanos()).as_bytes(),
-        )
+        root.replace_small(LEASE_FILE, format!("{}\n", self.read_lease.as_nanos()).as_bytes())
     }
 
     pub(crate) fn setup(&self, balances_leaders: bool, awaits_founders: bool) -> Setup {
@@ -97,12 +86,7 @@ mod tests {
     fn settings_out_of_range_are_named() {
         let check = |millis: [u64; 3]| {
             let [election_min, election_max, read_lease] = millis.map(Duration::from_millis);
-            Timing {
-                election_min,
-                election_max,
-                read_lease,
-            }
-            .check()
+            Timing { election_min, election_max, read_lease }.check()
         };
         assert_eq!(check([30, 3_000, 10]), Ok(()));
         for (millis, cause) in [
@@ -120,12 +104,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = Directory::open(dir.path(), Access::BufferedForDevelopmentOnly).unwrap();
         let read_lease = Duration::from_millis(200);
-        Timing {
-            read_lease,
-            ..Timing::DEFAULT
-        }
-        .record_lease(&root)
-        .unwrap();
+        Timing { read_lease, ..Timing::DEFAULT }.record_lease(&root).unwrap();
         let started = std::time::Instant::now();
         Timing::DEFAULT.record_lease(&root).unwrap();
         assert!(started.elapsed() >= read_lease);

@@ -18,27 +18,22 @@ impl TaskThread {
     ) -> std::io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (started, result) = std::sync::mpsc::channel();
-        let thread = std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || {
-                let _abort = AbortOnPanic;
-                // A runtime cannot be dropped on the caller's thread, so it is built here.
-                let runtime = match tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()
-                {
-                    Ok(runtime) => runtime,
-                    Err(error) => return drop(started.send(error)),
-                };
-                drop(started);
-                LocalSet::new().block_on(&runtime, async {
-                    tokio::select! {
-                        _ = stopped => {}
-                        () = task() => {}
-                    }
-                });
-                runtime.shutdown_background();
-            })?;
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+            let _abort = AbortOnPanic;
+            // A runtime cannot be dropped on the caller's thread, so it is built here.
+            let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => return drop(started.send(error)),
+            };
+            drop(started);
+            LocalSet::new().block_on(&runtime, async {
+                tokio::select! {
+                    _ = stopped => {}
+                    () = task() => {}
+                }
+            });
+            runtime.shutdown_background();
+        })?;
         let running = Self(Some((stop, thread)));
         result.recv().map_or(Ok(running), Err)
     }

@@ -38,25 +38,23 @@ where
         let (finished, responses) = bounded(count_max);
         let bell = Arc::new(Bell::default());
         let (own_bell, own_waker) = (Arc::clone(&bell), waker.clone());
-        let thread = std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || {
-                loop {
-                    let request = match queued.try_recv() {
-                        Ok(request) => request,
-                        Err(TryRecvError::Empty) => {
-                            own_bell.wait();
-                            continue;
-                        }
-                        Err(TryRecvError::Disconnected) => return,
-                    };
-                    // The event loop has exited.
-                    if finished.send(work(request)).is_err() {
-                        return;
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+            loop {
+                let request = match queued.try_recv() {
+                    Ok(request) => request,
+                    Err(TryRecvError::Empty) => {
+                        own_bell.wait();
+                        continue;
                     }
-                    own_waker.wake();
+                    Err(TryRecvError::Disconnected) => return,
+                };
+                // The event loop has exited.
+                if finished.send(work(request)).is_err() {
+                    return;
                 }
-            })?;
+                own_waker.wake();
+            }
+        })?;
         Ok(Self {
             requests: Some(requests),
             responses,
@@ -100,10 +98,7 @@ impl<Request, Response> Drop for Worker<Request, Response> {
         self.bell.ring_now();
         if let Some(thread) = self.thread.take() {
             let joined = thread.join();
-            assert!(
-                joined.is_ok() || std::thread::panicking(),
-                "the worker thread panicked"
-            );
+            assert!(joined.is_ok() || std::thread::panicking(), "the worker thread panicked");
         }
     }
 }

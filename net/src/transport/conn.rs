@@ -186,10 +186,7 @@ impl Connections {
 
     /// The connections whose certificates meet a condition.
     pub(crate) fn certified(&self, condition: impl Fn(Certificate) -> bool) -> Vec<ConnectionId> {
-        let found = self
-            .list
-            .iter()
-            .filter(|(_, it)| it.certificate.is_some_and(&condition));
+        let found = self.list.iter().filter(|(_, it)| it.certificate.is_some_and(&condition));
         found.map(|(id, _)| *id).collect()
     }
 
@@ -197,9 +194,7 @@ impl Connections {
         self.handshaking.remove(&id);
         self.clients.remove(&id);
         self.pipes.remove(&id);
-        self.list
-            .remove(&id)
-            .inspect(|connection| self.budget.release(connection))
+        self.list.remove(&id).inspect(|connection| self.budget.release(connection))
     }
 
     /// Adds received bytes to a connection's assembler, and lets `route` take the complete frames.
@@ -220,10 +215,7 @@ impl Connections {
             (Some(tls), chunk) => {
                 let wanted = chunk.as_ref().filter(|_| !assembler.is_dead());
                 let ciphertext = wanted.map(Chunk::as_ref).unwrap_or_default();
-                if tls
-                    .decrypt(ciphertext, |plaintext| assembler.push_copy(plaintext))
-                    .is_err()
-                {
+                if tls.decrypt(ciphertext, |plaintext| assembler.push_copy(plaintext)).is_err() {
                     assembler.abandon();
                     effects.list.push(Effect::Close(id));
                 }
@@ -381,13 +373,8 @@ impl Connections {
 
     /// Sends a frame to every client that reads wire version 2.
     pub(crate) fn notify_v2_clients(&self, frame: &Bytes, effects: &mut Effects) {
-        let clients = self
-            .clients
-            .iter()
-            .filter(|id| self.list[id].version >= v2::VERSION);
-        effects
-            .list
-            .extend(clients.map(|id| reply(*id, frame.clone())));
+        let clients = self.clients.iter().filter(|id| self.list[id].version >= v2::VERSION);
+        effects.list.extend(clients.map(|id| reply(*id, frame.clone())));
     }
 
     pub(crate) fn set_shard_count(&mut self, count: usize) {
@@ -411,11 +398,7 @@ impl Connections {
         for id in &self.pipes {
             let connection = &self.list[id];
             let pipe = connection.carrier.pipe().expect("it is listed as a pipe");
-            let count = if connection.is_paused() {
-                0
-            } else {
-                pipe.unread_count()
-            };
+            let count = if connection.is_paused() { 0 } else { pipe.unread_count() };
             if count > 0 || pipe.has_ended() || connection.outbox.is_sending() {
                 ready.push((*id, count));
             }
@@ -500,23 +483,13 @@ impl Connection {
 
 /// A frame that does not come from the shard. As an effect, it stays behind the shard's `Welcome`.
 pub(crate) fn reply(connection: ConnectionId, head: Bytes) -> Effect {
-    Effect::Reply {
-        connection,
-        frame: Outgoing {
-            head,
-            payload: InlineVec::new(),
-        },
-        or_busy: None,
-    }
+    Effect::Reply { connection, frame: Outgoing { head, payload: InlineVec::new() }, or_busy: None }
 }
 
 /// A reply in the remote side's own protocol, if that is recognised.
 pub(crate) fn foreign_protocol_reply(refusal: &Refusal) -> Option<Bytes> {
     match refusal {
-        Refusal::NotAFrame {
-            stranger: Stranger::Http,
-            ..
-        } => Some(Bytes::from_static(HTTP_REPLY)),
+        Refusal::NotAFrame { stranger: Stranger::Http, .. } => Some(Bytes::from_static(HTTP_REPLY)),
         _ => None,
     }
 }
@@ -532,10 +505,7 @@ mod tests {
     const BEGIN: Nanos = Nanos::from_millis(5_000);
 
     fn frame(size: usize) -> Outgoing {
-        Outgoing {
-            head: Bytes::from(vec![0; size]),
-            payload: InlineVec::new(),
-        }
+        Outgoing { head: Bytes::from(vec![0; size]), payload: InlineVec::new() }
     }
 
     fn connections() -> Connections {
@@ -548,12 +518,7 @@ mod tests {
         let mut connections = connections();
         let (own, _) = UnixStream::pair().expect("two descriptors");
         let id = connections.open(BEGIN, Carrier::Socket(OwnedFd::from(own).into()));
-        assert!(!answer(
-            &mut connections,
-            BEGIN,
-            id,
-            CONNECTION_QUEUE_SIZE_MAX
-        ));
+        assert!(!answer(&mut connections, BEGIN, id, CONNECTION_QUEUE_SIZE_MAX));
         let connection = connections.find(id).expect("just opened");
         connection.outbox.take_batch(BEGIN, &mut Vec::new());
         (connections, id)
@@ -573,10 +538,7 @@ mod tests {
         }
         let late = in_time.after(Nanos(1));
         assert!(answer(&mut connections, late, id, 64));
-        assert!(
-            !answer(&mut connections, late, id, 64),
-            "a slow reader is reported once"
-        );
+        assert!(!answer(&mut connections, late, id, 64), "a slow reader is reported once");
     }
 
     #[test]

@@ -142,17 +142,10 @@ impl Link {
 
     /// The address for the next dial.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        let last = self
-            .addresses
-            .iter()
-            .position(|address| Some(*address) == self.dialled);
+        let last = self.addresses.iter().position(|address| Some(*address) == self.dialled);
         let next = last.map_or(0, |at| at + usize::from(self.skips_address));
         let gossiped = self.gossiped.filter(|it| !self.addresses.contains(it));
-        self.addresses
-            .get(next)
-            .copied()
-            .or(gossiped)
-            .or(self.addresses.first().copied())
+        self.addresses.get(next).copied().or(gossiped).or(self.addresses.first().copied())
     }
 
     fn is_unconfigured(&self, address: Option<SocketAddr>) -> bool {
@@ -214,11 +207,7 @@ impl Link {
         self.dialled_gossiped = self.is_unconfigured(self.dialled);
         self.generation = self.generation.wrapping_add(1);
         let until = now.after(DIAL_TIMEOUT);
-        self.state = State::Dialling {
-            socket,
-            since: now,
-            until,
-        };
+        self.state = State::Dialling { socket, since: now, until };
     }
 
     pub(crate) fn on_connected(&mut self, now: Nanos) {
@@ -268,10 +257,7 @@ impl Link {
             State::Dialling { socket, .. } => {
                 self.back_off(now);
                 let refused = error == Some(IoError::Refused) && !self.is_on_gossiped_address();
-                (
-                    Some(socket),
-                    if refused { Loss::Refused } else { Loss::Silent },
-                )
+                (Some(socket), if refused { Loss::Refused } else { Loss::Silent })
             }
             State::Waiting { until } => {
                 self.state = State::Waiting { until };
@@ -302,9 +288,7 @@ impl Link {
             self.state = State::Waiting { until: now };
             return;
         }
-        self.state = State::Waiting {
-            until: now.after(self.backoff),
-        };
+        self.state = State::Waiting { until: now.after(self.backoff) };
         self.backoff = Nanos((self.backoff.0 * 2).min(BACKOFF_MAX.0));
     }
 
@@ -365,39 +349,27 @@ impl Peers {
         topology: &Topology,
     ) -> Vec<Socket> {
         let address = |node: &NodeId| {
-            (
-                *node,
-                self.relayed
-                    .get(node)
-                    .unwrap_or(&topology.nodes[node].address)
-                    .clone(),
-            )
+            (*node, self.relayed.get(node).unwrap_or(&topology.nodes[node].address).clone())
         };
         let addresses: BTreeMap<_, _> = nodes.iter().map(address).collect();
         let mut closed = Vec::new();
         if addresses == self.addresses {
             return closed;
         }
-        self.positions
-            .retain(|node, _| addresses.contains_key(node));
-        for link in self
-            .links
-            .iter_mut()
-            .flatten()
-            .filter(|link| !addresses.contains_key(&link.peer))
+        self.positions.retain(|node, _| addresses.contains_key(node));
+        for link in
+            self.links.iter_mut().flatten().filter(|link| !addresses.contains_key(&link.peer))
         {
             closed.extend(link.on_lost(now, None).0);
             link.reassign(Nanos(u64::MAX), NO_PEER);
         }
-        for (node, address) in addresses
-            .iter()
-            .filter(|(node, address)| self.addresses.get(node) != Some(address))
+        for (node, address) in
+            addresses.iter().filter(|(node, address)| self.addresses.get(node) != Some(address))
         {
             let at = *self.positions.entry(*node).or_insert_with(|| {
                 let free = self.links.iter().position(|links| links[0].peer == NO_PEER);
                 free.unwrap_or_else(|| {
-                    self.links
-                        .push(LANES.map(|lane| Link::new(now, NO_PEER, None, lane)));
+                    self.links.push(LANES.map(|lane| Link::new(now, NO_PEER, None, lane)));
                     self.links.len() - 1
                 })
             });
@@ -427,10 +399,7 @@ impl Peers {
     /// The bulk lane of the same peer.
     pub(crate) fn bulk(&self, id: LaneId) -> LaneId {
         let lane = LANES.iter().position(|lane| *lane == Lane::Bulk);
-        LaneId {
-            lane: lane.expect("bulk is a peer lane"),
-            ..id
-        }
+        LaneId { lane: lane.expect("bulk is a peer lane"), ..id }
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = LaneId> + use<> {
@@ -465,23 +434,15 @@ impl Peers {
             // Round-robin DNS must not reorder the list under a link that is working through it.
             addresses.sort_unstable();
             addresses.dedup();
-            for link in self
-                .links
-                .iter_mut()
-                .flatten()
-                .filter(|link| link.peer == peer)
-            {
+            for link in self.links.iter_mut().flatten().filter(|link| link.peer == peer) {
                 link.addresses.clone_from(&addresses);
             }
         }
     }
 
     pub(crate) fn set_gossiped(&mut self, moved: &BTreeMap<NodeId, SocketAddr>) {
-        for link in self
-            .links
-            .iter_mut()
-            .flatten()
-            .filter(|it| !self.relayed.contains_key(&it.peer))
+        for link in
+            self.links.iter_mut().flatten().filter(|it| !self.relayed.contains_key(&it.peer))
         {
             link.gossiped = moved.get(&link.peer).copied();
         }
@@ -543,11 +504,9 @@ mod tests {
         let mut link = link();
         let (configured, gossiped) = (link.address(), Some(([127, 0, 0, 2], 1).into()));
         link.gossiped = gossiped;
-        for (address, loss) in [
-            (configured, Loss::Refused),
-            (gossiped, Loss::Silent),
-            (configured, Loss::Refused),
-        ] {
+        for (address, loss) in
+            [(configured, Loss::Refused), (gossiped, Loss::Silent), (configured, Loss::Refused)]
+        {
             assert_eq!(link.address(), address);
             dial(&mut link, BEGIN);
             assert_eq!(link.on_lost(BEGIN, Some(IoError::Refused)).1, loss);

@@ -39,19 +39,13 @@ impl Resolver {
             (name, (node, found))
         };
         let thread = Some(Worker::start("names", PENDING_COUNT_MAX, waker, work)?);
-        Ok(Self {
-            names: BTreeMap::new(),
-            pending: BTreeSet::new(),
-            next_at: Nanos(0),
-            thread,
-        })
+        Ok(Self { names: BTreeMap::new(), pending: BTreeSet::new(), next_at: Nanos(0), thread })
     }
 
     /// Takes the peers' `HOST:PORT` addresses.
     pub(crate) fn set_addresses(&mut self, addresses: &BTreeMap<NodeId, String>) {
         self.names.clone_from(addresses);
-        self.names
-            .retain(|_, address| address.parse::<SocketAddr>().is_err());
+        self.names.retain(|_, address| address.parse::<SocketAddr>().is_err());
         self.next_at = Nanos(0);
     }
 
@@ -94,8 +88,7 @@ impl Drop for Resolver {
 
 /// A blocking lookup with the system resolver.
 pub(crate) fn look_up(name: &str) -> Vec<SocketAddr> {
-    name.to_socket_addrs()
-        .map_or_else(|_| Vec::new(), Iterator::collect)
+    name.to_socket_addrs().map_or_else(|_| Vec::new(), Iterator::collect)
 }
 
 #[cfg(test)]
@@ -135,10 +128,7 @@ mod tests {
             let mut completions = Vec::new();
             let count = ring.submit_and_wait(Some(Duration::from_secs(10)), &mut completions);
             assert!(count.is_ok_and(|count| count > 0), "the loop is woken");
-            assert_eq!(
-                names.take(),
-                Some((NodeId(2), expected.into_iter().map(at).collect()))
-            );
+            assert_eq!(names.take(), Some((NodeId(2), expected.into_iter().map(at).collect())));
             assert!(names.pending.is_empty(), "each lookup has one result");
         }
     }

@@ -97,10 +97,7 @@ impl Outbox {
 
     /// Queues a new connection's handshake ahead of the waiting frames.
     pub(crate) fn push_first(&mut self, bytes: Bytes) {
-        assert!(
-            !self.is_sending() && !self.is_within_frame,
-            "nothing was sent"
-        );
+        assert!(!self.is_sending() && !self.is_within_frame, "nothing was sent");
         let slice = self.whole(bytes);
         self.slices.push_front(slice);
     }
@@ -108,10 +105,7 @@ impl Outbox {
     fn whole(&mut self, bytes: Bytes) -> Slice {
         assert!(!bytes.is_empty(), "an empty slice cannot be sent");
         self.size += bytes.len();
-        Slice {
-            bytes,
-            ends_frame: true,
-        }
+        Slice { bytes, ends_frame: true }
     }
 
     /// Fills `batch` for the next send, unless one is in flight.
@@ -123,10 +117,7 @@ impl Outbox {
         self.sending_since = now;
         // A single frame gains nothing from a batch frame.
         let is_single = self.slices.len() <= 2
-            && self
-                .slices
-                .front()
-                .is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
+            && self.slices.front().is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
         let may_pack = self.may_pack && !is_single;
         while batch.len() < SEND_SLICE_COUNT_MAX {
             let Some(slice) = self.slices.front() else {
@@ -253,10 +244,7 @@ mod tests {
         outbox.push_first(Bytes::from_static(b"hello"));
         let mut batch = Vec::new();
         outbox.take_batch(Nanos(1), &mut batch);
-        assert_eq!(
-            (batch, outbox.size()),
-            (vec!["hello".into(), "waited".into()], 11)
-        );
+        assert_eq!((batch, outbox.size()), (vec!["hello".into(), "waited".into()], 11));
     }
 
     #[test]

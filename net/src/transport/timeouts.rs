@@ -88,10 +88,7 @@ impl Timeouts {
     }
 
     pub(crate) fn enter(&mut self, now: Nanos, phase: Phase) {
-        assert!(
-            self.phase != Phase::Closing,
-            "a closing connection stays closing"
-        );
+        assert!(self.phase != Phase::Closing, "a closing connection stays closing");
         self.phase = phase;
         self.since = now;
     }
@@ -157,9 +154,9 @@ impl Timeouts {
                 .then_some(Overdue::Refuse("handshake timed out after 2 s")),
             // The peer reconnects and resumes from what arrived.
             Phase::Peer if is_frame_late => Some(Overdue::End),
-            Phase::Client if is_frame_late => Some(Overdue::Refuse(
-                "frame still incomplete after 10 s at under 6 KiB/s",
-            )),
+            Phase::Client if is_frame_late => {
+                Some(Overdue::Refuse("frame still incomplete after 10 s at under 6 KiB/s"))
+            }
             Phase::Client
                 if self.unanswered == 0 && !is_sending && is_late(self.active_at, IDLE) =>
             {

@@ -28,11 +28,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let names = groups.iter().filter_map(|group| group["names"].as_array());
         // Runtimes skip the calls that this architecture lacks.
         let exists = |call: &&str| compile(&[call], &json!("allow"), &denied).is_ok();
-        let calls: Vec<&str> = names
-            .flatten()
-            .filter_map(Value::as_str)
-            .filter(exists)
-            .collect();
+        let calls: Vec<&str> = names.flatten().filter_map(Value::as_str).filter(exists).collect();
         compile(&calls, &json!("allow"), &denied)?
     };
     seccompiler::apply_filter(&filter)?;
@@ -40,10 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn compile(calls: &[&str], listed: &Value, others: &Value) -> Result<BpfProgram, Box<dyn Error>> {
-    let rules: Vec<Value> = calls
-        .iter()
-        .map(|call| json!({ "syscall": call }))
-        .collect();
+    let rules: Vec<Value> = calls.iter().map(|call| json!({ "syscall": call })).collect();
     let filters =
         json!({ "main": { "match_action": listed, "mismatch_action": others, "filter": rules } });
     let architecture = std::env::consts::ARCH.try_into()?;

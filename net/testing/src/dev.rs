@@ -59,10 +59,7 @@ impl Dev {
             .unwrap();
         let mut stdout = BufReader::new(process.stdout.take().unwrap());
         let line = next_line(&mut stdout);
-        let endpoints = line
-            .strip_prefix("ready ")
-            .expect("the first line is `ready`")
-            .to_string();
+        let endpoints = line.strip_prefix("ready ").expect("the first line is `ready`").to_string();
         let mut nodes = Vec::new();
         loop {
             let line = next_line(&mut stdout);
@@ -73,12 +70,7 @@ impl Dev {
                 }
                 ["data", "in", named] => {
                     assert_eq!(Path::new(named), dir.canonicalize().unwrap());
-                    break Self {
-                        process,
-                        stdout,
-                        endpoints,
-                        nodes,
-                    };
+                    break Self { process, stdout, endpoints, nodes };
                 }
                 _ => panic!("an unexpected line: {line}"),
             }

@@ -24,11 +24,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
         return Ok(());
     }
     let cause = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(format!(
-        "{program} {}: {}",
-        arguments.join(" "),
-        cause.trim()
-    ))
+    Err(format!("{program} {}: {}", arguments.join(" "), cause.trim()))
 }
 
 /// Unmounts `at`, and returns whether that worked. Retries, because the kernel closes the files of a
@@ -66,10 +62,7 @@ impl FileSystem {
 
     fn mount(&self) -> Result<(), String> {
         let (image, at) = (self.image.display(), self.mount.display());
-        run(
-            "mount",
-            &["-o", "loop", &image.to_string(), &at.to_string()],
-        )
+        run("mount", &["-o", "loop", &image.to_string(), &at.to_string()])
     }
 
     /// Discards all unsynced data, including ext4's own journal, and makes later requests fail.
@@ -110,10 +103,7 @@ impl FileSystem {
     /// Uses up all free space, and returns the file that holds it.
     pub fn fill(&self) -> PathBuf {
         let path = self.mount.join("filling");
-        let file = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(&path);
+        let file = std::fs::File::options().create(true).append(true).open(&path);
         let mut file = file.unwrap();
         // Allocating is faster than writing.
         for size in [16 << 20, 1 << 20] {

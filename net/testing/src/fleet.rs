@@ -89,14 +89,8 @@ impl Fleet {
         args: &str,
     ) -> Self {
         let fleet = Self::new(binary, tempdir(), addresses.to_vec());
-        let voters = fleet
-            .addresses
-            .iter()
-            .map(|(name, at)| format!("{name}={at}"));
-        let args = format!(
-            "--cluster c --voters {} {args}",
-            Vec::from_iter(voters).join(",")
-        );
+        let voters = fleet.addresses.iter().map(|(name, at)| format!("{name}={at}"));
+        let args = format!("--cluster c --voters {} {args}", Vec::from_iter(voters).join(","));
         for name in fleet.addresses.keys() {
             let restore = format!("backup restore {location} {name} --node {name} {args}");
             succeed(fleet.command(&restore).envs(environment.to_vec()), "");
@@ -112,12 +106,8 @@ impl Fleet {
 
     pub fn load_tls(&self, name: &str) -> Tls {
         let path = |file: String| self.dir("certs").join(file);
-        Tls::load(
-            path("ca.crt".into()),
-            path(format!("{name}.crt")),
-            path(format!("{name}.key")),
-        )
-        .unwrap()
+        Tls::load(path("ca.crt".into()), path(format!("{name}.crt")), path(format!("{name}.key")))
+            .unwrap()
     }
 
     pub fn builder(&self) -> ClientBuilder {
@@ -129,10 +119,7 @@ impl Fleet {
             .endpoints(endpoints)
             .append_timeout(HANG_TIMEOUT)
             .request_timeout(HANG_TIMEOUT);
-        self.tls
-            .iter()
-            .map(|name| self.load_tls(name))
-            .fold(builder, ClientBuilder::tls)
+        self.tls.iter().map(|name| self.load_tls(name)).fold(builder, ClientBuilder::tls)
     }
 
     pub fn dir(&self, name: &str) -> PathBuf {
@@ -150,10 +137,7 @@ impl Fleet {
     }
 
     pub fn endpoints(&self) -> Vec<String> {
-        self.running
-            .keys()
-            .map(|name| self.addresses[name].clone())
-            .collect()
+        self.running.keys().map(|name| self.addresses[name].clone()).collect()
     }
 
     /// The `init` command of a joining node.
@@ -166,11 +150,7 @@ impl Fleet {
 
     /// Initialises a node that joins the cluster. A name that was used before keeps its address.
     pub fn register(&mut self, name: &str, args: &str) {
-        let address = self
-            .addresses
-            .entry(name.into())
-            .or_insert_with(unused_address)
-            .clone();
+        let address = self.addresses.entry(name.into()).or_insert_with(unused_address).clone();
         self.run(&format!("{} {args}", self.join_args(name, name, &address)));
     }
 
@@ -213,18 +193,13 @@ impl Fleet {
     /// A command that runs in the directory that holds the nodes.
     pub fn command(&self, args: &str) -> Command {
         let mut command = command(&self.binary, args);
-        let is_local = ["cert", "init", "serve", "verify"]
-            .iter()
-            .any(|it| args.starts_with(it));
+        let is_local = ["cert", "init", "serve", "verify"].iter().any(|it| args.starts_with(it));
         if self.has_long_timeout && !is_local && !args.contains("--timeout") {
             command.arg("--timeout=60s");
         }
         command.current_dir(self.home.path());
-        command.envs(
-            self.tls
-                .iter()
-                .map(|name| ("RINGWOOD_TLS_CERT", format!("certs/{name}.crt"))),
-        );
+        command
+            .envs(self.tls.iter().map(|name| ("RINGWOOD_TLS_CERT", format!("certs/{name}.crt"))));
         if !self.running.is_empty() {
             command.env("RINGWOOD_ENDPOINTS", self.endpoints().join(","));
         }
@@ -267,12 +242,7 @@ impl Fleet {
 
     /// One field of each element of a list in a JSON document.
     pub fn column(&self, args: &str, list: &str, field: &str) -> Vec<Value> {
-        self.json(args)[list]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| it[field].clone())
-            .collect()
+        self.json(args)[list].as_array().unwrap().iter().map(|it| it[field].clone()).collect()
     }
 
     #[track_caller]
@@ -330,14 +300,10 @@ impl Load {
     /// Checks that the client saw no error, and that each log has each record once and in order.
     pub fn finish(self, fleet: &Fleet) {
         self.stop.store(true, Ordering::Relaxed);
-        let expected: String = (0..self.thread.join().unwrap())
-            .map(|number| format!("{number}\n"))
-            .collect();
+        let expected: String =
+            (0..self.thread.join().unwrap()).map(|number| format!("{number}\n")).collect();
         for log in self.logs {
-            assert!(
-                fleet.run(&format!("read {log}")) == expected,
-                "{log} differs"
-            );
+            assert!(fleet.run(&format!("read {log}")) == expected, "{log} differs");
         }
     }
 }

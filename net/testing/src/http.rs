@@ -21,9 +21,7 @@ pub fn exchange(
     )?;
     let mut reply = String::new();
     stream.read_to_string(&mut reply)?;
-    let (head, body) = reply
-        .split_once("\r\n\r\n")
-        .ok_or(std::io::ErrorKind::UnexpectedEof)?;
+    let (head, body) = reply.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
     Ok((head[9..12].parse().unwrap(), body.to_owned()))
 }
 
@@ -38,12 +36,7 @@ pub fn send(address: &str, request: &str, headers: &str, body: &str) -> (u16, St
 }
 
 pub fn get(address: &str, path: &str) -> (u16, String) {
-    send(
-        address,
-        &format!("GET {path}"),
-        &format!("host: {address}\r\n"),
-        "",
-    )
+    send(address, &format!("GET {path}"), &format!("host: {address}\r\n"), "")
 }
 
 /// The JSON body of a GET request, or null if the request fails.
@@ -57,15 +50,9 @@ pub fn scrape(address: &str) -> BTreeMap<String, f64> {
         let (status, body) = get(address, "/metrics");
         (status == 200).then_some(body)
     });
-    let series = text
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(|line| {
-            let (name, value) = line.rsplit_once(' ').unwrap();
-            (
-                name.strip_prefix("ringwood_").expect(line).to_owned(),
-                value.parse().unwrap(),
-            )
-        });
+    let series = text.lines().filter(|line| !line.starts_with('#')).map(|line| {
+        let (name, value) = line.rsplit_once(' ').unwrap();
+        (name.strip_prefix("ringwood_").expect(line).to_owned(), value.parse().unwrap())
+    });
     series.collect()
 }

@@ -21,10 +21,7 @@ impl Nodes {
     pub fn init(binary: &str, home: &Path, count: usize, args: &str) -> Self {
         let names: Vec<_> = (1..=count).map(|number| format!("n{number}")).collect();
         let addresses: Vec<_> = names.iter().map(|_| unused_address()).collect();
-        let voters = names
-            .iter()
-            .zip(&addresses)
-            .map(|(name, at)| format!("{name}={at}"));
+        let voters = names.iter().zip(&addresses).map(|(name, at)| format!("{name}={at}"));
         let voters = voters.collect::<Vec<_>>().join(",");
         let dirs: Vec<_> = names.iter().map(|name| home.join(name)).collect();
         for (name, dir) in names.iter().zip(&dirs) {
@@ -40,9 +37,8 @@ impl Nodes {
     }
 
     pub fn serve_all(&self, binary: &str, args: &str) -> Vec<Served> {
-        let served = (0..self.dirs.len())
-            .map(|position| self.serve(binary, position, args))
-            .collect();
+        let served =
+            (0..self.dirs.len()).map(|position| self.serve(binary, position, args)).collect();
         self.await_health(binary);
         served
     }

@@ -62,12 +62,7 @@ pub(crate) async fn check_health(client: &Client) -> Result<(), String> {
         return Err(format!("{name} has no leader"));
     }
     for log in &overview.logs {
-        for (node, state) in status
-            .logs
-            .get(&log.name)
-            .iter()
-            .flat_map(|it| &it.replicas)
-        {
+        for (node, state) in status.logs.get(&log.name).iter().flat_map(|it| &it.replicas) {
             let is_active = matches!(state, ReplicaState::Leader | ReplicaState::Follower);
             if !is_active && log.voters.contains(node) {
                 return Err(format!("a replica of {} is {state}", log.name));

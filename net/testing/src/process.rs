@@ -59,11 +59,7 @@ fn await_ready(mut node: Served) -> Served {
 pub fn succeed(command: &mut Command, stdin: &str) -> String {
     let output = feed(command, stdin.as_bytes());
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(
-        output.status.success(),
-        "{command:?}: {}{stdout:.2000}",
-        stderr(&output)
-    );
+    assert!(output.status.success(), "{command:?}: {}{stdout:.2000}", stderr(&output));
     stdout
 }
 

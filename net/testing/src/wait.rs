@@ -16,10 +16,9 @@ pub fn wait_for_ok<T>(what: &str, mut poll: impl FnMut() -> Result<T, String>) -
         let polled = Instant::now();
         match poll() {
             Ok(found) => return found,
-            Err(last) => assert!(
-                started.elapsed() < HANG_TIMEOUT,
-                "timed out: {what}\n{last:.5000}"
-            ),
+            Err(last) => {
+                assert!(started.elapsed() < HANG_TIMEOUT, "timed out: {what}\n{last:.5000}")
+            }
         }
         // Long waits and costly polls get longer pauses, which leaves the CPU to the nodes.
         let pause = (started.elapsed() / 10).max(2 * polled.elapsed());

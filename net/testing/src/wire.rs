@@ -39,12 +39,7 @@ pub struct Found {
 
 /// The hello of a version 1 client.
 pub fn hello() -> Hello {
-    Hello {
-        lane: Lane::Client.code(),
-        version_min: 1,
-        version_max: 1,
-        ..Hello::default()
-    }
+    Hello { lane: Lane::Client.code(), version_min: 1, version_max: 1, ..Hello::default() }
 }
 
 /// A blocking connection to a node.
@@ -64,9 +59,7 @@ impl Wire {
     }
 
     fn over(socket: TcpStream) -> Self {
-        socket
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         socket.set_nodelay(true).unwrap();
         Self {
             socket,
@@ -79,9 +72,7 @@ impl Wire {
 
     /// Connects and completes the client handshake.
     pub fn greet(address: &str) -> Self {
-        Self::connect(address)
-            .handshake()
-            .expect("the node accepts the handshake")
+        Self::connect(address).handshake().expect("the node accepts the handshake")
     }
 
     /// Like `greet`, but returns `None` if the node is down or closes the connection. Waits up to
@@ -160,15 +151,8 @@ impl Wire {
 
     pub fn send_with_payload<B: Body>(&mut self, body: &B, payload: &[u8]) {
         let mut bytes = BytesMut::new();
-        let checksum = if payload.is_empty() {
-            0
-        } else {
-            crc32c(payload)
-        };
-        let claim = PayloadClaim {
-            size: payload.len() as u32,
-            sum: checksum,
-        };
+        let checksum = if payload.is_empty() { 0 } else { crc32c(payload) };
+        let claim = PayloadClaim { size: payload.len() as u32, sum: checksum };
         self.writer.write_with_payload(body, claim, &mut bytes);
         bytes.put_slice(payload);
         bytes.put_slice(padding(payload.len()));
@@ -202,9 +186,7 @@ impl Wire {
                         for block in blocks(&payload) {
                             let block = block.expect("the blocks are valid");
                             let records = block.records();
-                            found
-                                .records
-                                .extend(records.map(|(at, record)| (at.0, record.into())));
+                            found.records.extend(records.map(|(at, record)| (at.0, record.into())));
                             // Skip blocks without records: whether a reply includes them depends on
                             // where the read ends.
                             if block.header().record_count > 0 {

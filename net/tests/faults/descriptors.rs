@@ -42,10 +42,7 @@ fn append(wire: &mut Wire, group: u32, sequence: u64) {
 
 fn alarms(wire: &mut Wire) -> Vec<String> {
     let alarms = wire.status().alarms;
-    alarms
-        .iter()
-        .map(|alarm| String::from_utf8_lossy(alarm).into_owned())
-        .collect()
+    alarms.iter().map(|alarm| String::from_utf8_lossy(alarm).into_owned()).collect()
 }
 
 fn segment_size(dir: &Path, group: u32) -> u64 {
@@ -71,9 +68,7 @@ fn descriptor_exhaustion_neither_stops_a_node_nor_counts_as_damage() {
         append(&mut wire, OLD, sequence);
     }
     // A segment write is at most 2 MiB, and starts once the checkpoint of the previous one is durable.
-    wait_for("segment", || {
-        (segment_size(dir.path(), OLD) > 3 << 20).then_some(())
-    });
+    wait_for("segment", || (segment_size(dir.path(), OLD) > 3 << 20).then_some(()));
     // The restart empties the cache.
     append(&mut wire, OLD, 12);
     nodes.kill(0);

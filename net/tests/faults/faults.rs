@@ -88,11 +88,7 @@ enum Undo {
     /// `path` was created.
     Make { path: PathBuf },
     /// `from` was renamed to `to`. The file that it replaced, if any, is saved at `kept`.
-    Rename {
-        from: PathBuf,
-        to: PathBuf,
-        kept: Option<PathBuf>,
-    },
+    Rename { from: PathBuf, to: PathBuf, kept: Option<PathBuf> },
     /// `path` was removed, and is saved at `kept`.
     Remove { path: PathBuf, kept: PathBuf },
 }
@@ -100,12 +96,7 @@ enum Undo {
 impl Undo {
     fn revert(self) -> io::Result<()> {
         match self {
-            Self::Write {
-                opened,
-                position,
-                before,
-                size,
-            } => {
+            Self::Write { opened, position, before, size } => {
                 opened.file.write_all_at(&before, position)?;
                 opened.file.set_len(size)
             }
@@ -198,8 +189,7 @@ impl State {
             return Ok(());
         }
         let effect = failure.effect;
-        self.failure
-            .take_if(|_| !matches!(effect, Effect::LacksSpace));
+        self.failure.take_if(|_| !matches!(effect, Effect::LacksSpace));
         self.failed = Some((number, (request, at)));
         match effect {
             Effect::LacksSpace => Err(errno(libc::ENOSPC)),
@@ -304,11 +294,7 @@ impl Faults {
         is_durable: bool,
     ) -> io::Result<()> {
         let mut state = self.admit_for(opened)?;
-        state.inject(
-            Request::Write,
-            (opened.number, &opened.path),
-            Some(position),
-        )?;
+        state.inject(Request::Write, (opened.number, &opened.path), Some(position))?;
         let size = opened.file.metadata()?.len();
         if state.is_full && position + bytes.len() as u64 > size {
             return Err(errno(libc::ENOSPC));
@@ -316,12 +302,7 @@ impl Faults {
         let existing = size.saturating_sub(position).min(bytes.len() as u64);
         let mut before = vec![0; existing as usize];
         opened.file.read_exact_at(&mut before, position)?;
-        state.undo.push(Undo::Write {
-            opened: opened.clone(),
-            position,
-            before,
-            size,
-        });
+        state.undo.push(Undo::Write { opened: opened.clone(), position, before, size });
         opened.file.write_all_at(bytes, position)?;
         if is_durable {
             state.sync(opened, Some(position))?;

@@ -77,10 +77,8 @@ fn a_power_cut_reverts_exactly_the_unsynced_changes() {
     assert_eq!(write(0, 5, false), Err(rustix::io::Errno::IO));
     disk.faults.restore_power();
 
-    let mut names: Vec<_> = std::fs::read_dir(&home)
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name())
-        .collect();
+    let mut names: Vec<_> =
+        std::fs::read_dir(&home).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
     assert_eq!(names, ["file", "lost", "renamed"]);
     let found = std::fs::read(home.join("file")).unwrap();
@@ -97,10 +95,7 @@ fn a_power_cut_reverts_exactly_the_unsynced_changes() {
     assert_eq!(write(4096, 6, true), Err(rustix::io::Errno::IO));
     assert_eq!(write(4096, 7, true), Ok(4096));
     let again = vec![(Request::Write, Some(4096)), (Request::Sync, Some(4096))];
-    assert_eq!(
-        disk.faults.failed(),
-        Some(((Request::Sync, Some(4096)), again))
-    );
+    assert_eq!(disk.faults.failed(), Some(((Request::Sync, Some(4096)), again)));
     disk.faults.fill(true);
     assert_eq!(write(8192, 8, false), Err(rustix::io::Errno::NOSPC));
     assert_eq!(write(0, 8, false), Ok(4096));
@@ -146,12 +141,7 @@ impl Nodes {
         let mut homes = vec![disk.home()];
         homes.extend([2, 3].map(|number| dir.path().join(format!("node-{number}"))));
         let endpoints = init_cluster(&homes);
-        let nodes = Self {
-            processes: Processes::start(homes),
-            disk,
-            endpoints,
-            _dir: dir,
-        };
+        let nodes = Self { processes: Processes::start(homes), disk, endpoints, _dir: dir };
         wait_for("leader", || nodes.leader());
         Some(nodes)
     }
@@ -166,9 +156,7 @@ impl Nodes {
     }
 
     fn alarms(&self, position: usize) -> Vec<String> {
-        let alarms = self
-            .status(position)
-            .map_or(Vec::new(), |status| status.alarms);
+        let alarms = self.status(position).map_or(Vec::new(), |status| status.alarms);
         let text = |alarm: Vec<u8>| String::from_utf8(alarm).unwrap();
         alarms.into_iter().map(text).collect()
     }
@@ -183,9 +171,7 @@ impl Nodes {
 
     fn move_leader(&self, to: usize) {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let client = Client::builder()
-            .endpoints(self.endpoints.clone())
-            .connect();
+        let client = Client::builder().endpoints(self.endpoints.clone()).connect();
         let client = runtime.block_on(client).unwrap();
         let name = format!("node-{}", to + 1);
         wait_for("the leader transfer", || {
@@ -211,10 +197,7 @@ impl Nodes {
                 return;
             }
             let elapsed = started.elapsed();
-            assert!(
-                elapsed < HANG_TIMEOUT,
-                "{end} expected: {group:?}, {alarms:?}"
-            );
+            assert!(elapsed < HANG_TIMEOUT, "{end} expected: {group:?}, {alarms:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -232,10 +215,7 @@ fn fail_and_restart(nodes: &mut Nodes, load: &Load, failure: Failure, cause: &st
 
     assert_eq!(code, Some(1), "{stderr}");
 
-    assert!(
-        stderr.contains("a write to ") && stderr.contains(cause),
-        "{stderr}"
-    );
+    assert!(stderr.contains("a write to ") && stderr.contains(cause), "{stderr}");
     assert!(stderr.contains("/fuse/node/journal-"), "{stderr}");
     // The failed request must not be retried. One more write and its sync may have been in flight.
     assert!(after.len() <= 2, "{after:?}");
@@ -287,10 +267,7 @@ fn check_reads(endpoint: &str, load: &Load, counts: &ReadCounts, stop: &Receiver
         wire.fetch(GROUP, end - 1, ReadMode::Linearizable);
         match wire.receive() {
             Answer::Fetch(reply, found) if reply.outcome == FetchOutcome::Ok as u8 => {
-                assert!(
-                    reply.end_offset >= end,
-                    "stale: {reply:?}, acknowledged {end}"
-                );
+                assert!(reply.end_offset >= end, "stale: {reply:?}, acknowledged {end}");
                 // The returned block may start before the requested offset.
                 let is_returned = found.records.iter().any(|(at, _)| *at == end - 1);
                 assert!(is_returned, "{reply:?}, acknowledged {end}");
@@ -323,9 +300,7 @@ fn a_leader_with_a_stalled_disk_is_replaced_and_serves_no_stale_reads() {
         while started.elapsed() < Duration::from_secs(5) {
             load.wait_for_progress();
         }
-        eventually("reads from the leader", || {
-            counts.served.load(Ordering::Relaxed) > 100
-        });
+        eventually("reads from the leader", || counts.served.load(Ordering::Relaxed) > 100);
         let (old, term) = nodes.leader().unwrap();
         assert_eq!(old, FAULTY, "leadership moved without a stall");
         nodes.disk.faults.stall(true);
@@ -334,14 +309,9 @@ fn a_leader_with_a_stalled_disk_is_replaced_and_serves_no_stale_reads() {
         });
         assert!(new_term > term);
         load.wait_for_progress();
-        eventually("refused reads", || {
-            counts.refused.load(Ordering::Relaxed) > 100
-        });
+        eventually("refused reads", || counts.refused.load(Ordering::Relaxed) > 100);
         eventually("the stall alarm", || {
-            nodes
-                .alarms(FAULTY)
-                .iter()
-                .any(|alarm| alarm.starts_with("disk stalls"))
+            nodes.alarms(FAULTY).iter().any(|alarm| alarm.starts_with("disk stalls"))
         });
         nodes.disk.faults.stall(false);
         nodes.wait_until_caught_up(load);
@@ -362,20 +332,12 @@ fn slow_down_follower(nodes: &Nodes, load: &Load) {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(4) {
         load.wait_for_progress();
-        assert_eq!(
-            nodes.leader(),
-            before,
-            "the slow follower caused an election"
-        );
+        assert_eq!(nodes.leader(), before, "the slow follower caused an election");
     }
 
     nodes.disk.faults.delay(0..0);
     nodes.wait_until_caught_up(load);
-    assert_eq!(
-        nodes.leader(),
-        before,
-        "the slow follower caused an election"
-    );
+    assert_eq!(nodes.leader(), before, "the slow follower caused an election");
 }
 
 impl Nodes {
@@ -453,11 +415,7 @@ fn await_repair_by_old_leader(nodes: &mut Nodes, load: &Load) {
     wait_for("the unsure state", unsure);
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(3) {
-        assert_eq!(
-            nodes.leader(),
-            None,
-            "an unsure replica helped to elect a leader"
-        );
+        assert_eq!(nodes.leader(), None, "an unsure replica helped to elect a leader");
         let alarms = nodes.alarms(FAULTY);
         let is_expected = |alarm: &String| alarm.contains("this replica is unsure");
         assert!(alarms.iter().any(is_expected), "{alarms:?}");
@@ -478,10 +436,7 @@ fn large_record(offset: u64) -> Vec<u8> {
 fn append_until(nodes: &Nodes, next: &mut u64, mut is_enough: impl FnMut(u64) -> bool) {
     let started = Instant::now();
     while !is_enough(*next) {
-        assert!(
-            started.elapsed() < HANG_TIMEOUT,
-            "timed out after {next} records"
-        );
+        assert!(started.elapsed() < HANG_TIMEOUT, "timed out after {next} records");
         let Some((leader, _)) = nodes.leader() else {
             continue;
         };
@@ -545,9 +500,7 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
         (size > 1 << 20 && nodes.disk.faults.is_synced(SECOND)).then_some(size)
     });
     nodes.cut_power(Kept::Nothing);
-    let left = std::fs::metadata(&segment)
-        .expect("the directory entry is durable")
-        .len();
+    let left = std::fs::metadata(&segment).expect("the directory entry is durable").len();
     assert!(left >= size, "only {left} of {size} synced bytes survived");
     nodes.processes.restart(FAULTY);
 
@@ -559,20 +512,13 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
         sizes.sum::<std::io::Result<_>>().unwrap()
     };
     let appended = next * large_record(0).len() as u64;
-    eventually("the segments catch up", || {
-        segments() + (70 << 20) > appended
-    });
+    eventually("the segments catch up", || segments() + (70 << 20) > appended);
 
     // The disk is full when the leader dies. The node must still vote and accept blocks into its
     // journal.
     nodes.move_leader(1);
     nodes.disk.faults.fill(true);
-    let is_full = || {
-        nodes
-            .alarms(FAULTY)
-            .iter()
-            .any(|alarm| alarm.starts_with("disk full"))
-    };
+    let is_full = || nodes.alarms(FAULTY).iter().any(|alarm| alarm.starts_with("disk full"));
     append_until(&nodes, &mut next, |_| is_full());
     let left = segments();
     nodes.processes.kill(1);
@@ -592,9 +538,7 @@ fn a_node_survives_a_full_disk_during_a_roll_a_vote_and_a_catch_up() {
     // Recovery cuts a segment back to its last checkpoint, so it may have shrunk.
     assert!(segments() <= left, "a segment grew on a full disk");
     nodes.disk.faults.fill(false);
-    wait_for("recovery", || {
-        (nodes.alarms(FAULTY).is_empty() && segments() > left).then_some(())
-    });
+    wait_for("recovery", || (nodes.alarms(FAULTY).is_empty() && segments() > left).then_some(()));
     // All segment data that the journal's checkpoints cover must have survived the power cut.
     let status = nodes.status(FAULTY).unwrap();
     assert_eq!(status.damage_found, 0);
@@ -611,9 +555,7 @@ fn a_node_whose_disk_stalls_at_startup_can_be_stopped() {
     init_cluster(&[disk.home()]);
     let start = || Node::builder(disk.home()).start().unwrap();
     let first = start();
-    wait_for("a handshake", || {
-        Wire::try_greet(&first.address().to_string())
-    });
+    wait_for("a handshake", || Wire::try_greet(&first.address().to_string()));
     first.stop().unwrap();
     disk.faults.stall_files(Some("journal-"));
     let second = start();
@@ -664,19 +606,12 @@ fn an_unreadable_sector_loses_only_one_record() {
         let (reply, found) = wire.fetched();
         let mut records = found.records.into_iter();
         let found = records.find(|(at, _)| at == number);
-        assert!(
-            found
-                .as_ref()
-                .is_none_or(|(_, found)| *found == record(*number))
-        );
+        assert!(found.as_ref().is_none_or(|(_, found)| *found == record(*number)));
         reply.outcome == FetchOutcome::Ok as u8 && found.is_some()
     };
     wait_for("all other records to be readable", || {
         let readable = (0..RECORD_COUNT).filter(&mut is_returned).count() as u64;
-        assert!(
-            readable < RECORD_COUNT,
-            "the unreadable record was returned"
-        );
+        assert!(readable < RECORD_COUNT, "the unreadable record was returned");
         (readable + 1 == RECORD_COUNT).then_some(())
     });
     second.stop().unwrap();

@@ -60,11 +60,7 @@ impl FuseDisk {
         config.mount_options = vec![MountOption::FSName("faults".into())];
         config.n_threads = Some(THREAD_COUNT);
         match fuser::spawn_mount(handler, &at, &config) {
-            Ok(session) => Some(Self {
-                faults,
-                at,
-                session: Some(session),
-            }),
+            Ok(session) => Some(Self { faults, at, session: Some(session) }),
             Err(cause) => {
                 ringwood_testing::skip(format!("needs FUSE: {cause}"));
                 None
@@ -98,10 +94,7 @@ struct Inodes {
 
 impl Inodes {
     fn new(root: PathBuf) -> Self {
-        let mut inodes = Self {
-            paths: BTreeMap::new(),
-            numbers: BTreeMap::new(),
-        };
+        let mut inodes = Self { paths: BTreeMap::new(), numbers: BTreeMap::new() };
         assert_eq!(inodes.number(&root), INodeNo::ROOT.0);
         inodes
     }
@@ -294,14 +287,8 @@ impl Filesystem for Handler {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = self
-            .child(parent, name)
-            .and_then(|path| self.look_up(&path));
-        reply_with!(reply, found, |found| reply.entry(
-            &TTL,
-            &found,
-            Generation(0)
-        ));
+        let found = self.child(parent, name).and_then(|path| self.look_up(&path));
+        reply_with!(reply, found, |found| reply.entry(&TTL, &found, Generation(0)));
     }
 
     fn getattr(&self, _: &Request, at: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -352,11 +339,10 @@ impl Filesystem for Handler {
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let removed =
-            self.child(parent, name)
-                .and_then(|path| match std::fs::read_dir(&path)?.next() {
-                    None => self.remove(&path),
-                    Some(_) => Err(io::Error::from_raw_os_error(libc::ENOTEMPTY)),
-                });
+            self.child(parent, name).and_then(|path| match std::fs::read_dir(&path)?.next() {
+                None => self.remove(&path),
+                Some(_) => Err(io::Error::from_raw_os_error(libc::ENOTEMPTY)),
+            });
         reply_with!(reply, removed, |()| reply.ok());
     }
 
@@ -378,8 +364,7 @@ impl Filesystem for Handler {
     }
 
     fn open(&self, _: &Request, at: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        reply_with!(reply, self.open_file(at), |handle| reply
-            .opened(handle, DIRECT));
+        reply_with!(reply, self.open_file(at), |handle| reply.opened(handle, DIRECT));
     }
 
     fn create(
@@ -493,15 +478,6 @@ impl Filesystem for Handler {
         const BLOCK_SIZE: u32 = 4096;
         let block_count = (1 << 40) / u64::from(BLOCK_SIZE);
         let (files, free) = (1 << 20, block_count / 2);
-        reply.statfs(
-            block_count,
-            free,
-            free,
-            files,
-            files,
-            BLOCK_SIZE,
-            255,
-            BLOCK_SIZE,
-        );
+        reply.statfs(block_count, free, free, files, files, BLOCK_SIZE, 255, BLOCK_SIZE);
     }
 }

@@ -20,9 +20,7 @@ const START_COUNT: usize = 20;
 
 /// Starts three nodes under `home`, and producers that append at full speed.
 pub(crate) fn loaded_nodes(home: &Path) -> (Processes, Load) {
-    let dirs: Vec<_> = (1..=3)
-        .map(|number| home.join(format!("node-{number}")))
-        .collect();
+    let dirs: Vec<_> = (1..=3).map(|number| home.join(format!("node-{number}"))).collect();
     let endpoints = init_cluster(&dirs);
     (Processes::start(dirs), Load::start(endpoints))
 }
@@ -55,11 +53,8 @@ fn nothing_acknowledged_is_lost_to_kill_9() {
     for cycle in 0..cycle_count {
         load.wait_for_progress();
         std::thread::sleep(Duration::from_millis(u64::from(draw(300))));
-        let victims: Vec<usize> = if cycle % 10 == 9 {
-            (0..3).collect()
-        } else {
-            vec![draw(3) as usize]
-        };
+        let victims: Vec<usize> =
+            if cycle % 10 == 9 { (0..3).collect() } else { vec![draw(3) as usize] };
         for victim in &victims {
             processes.kill(*victim);
             kill_count += 1;

@@ -51,11 +51,7 @@ impl Load {
             let (endpoints, shared) = (endpoints.clone(), Arc::clone(&shared));
             runtime.spawn(async move {
                 let client = loop {
-                    match Client::builder()
-                        .endpoints(endpoints.clone())
-                        .connect()
-                        .await
-                    {
+                    match Client::builder().endpoints(endpoints.clone()).connect().await {
                         Ok(client) => break client,
                         Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
                     }
@@ -63,13 +59,7 @@ impl Load {
                 produce(client, producer, pause, shared).await
             })
         });
-        Self {
-            producers: producers.collect(),
-            endpoints,
-            runtime,
-            shared,
-            started: Instant::now(),
-        }
+        Self { producers: producers.collect(), endpoints, runtime, shared, started: Instant::now() }
     }
 
     /// Waits for 200 more acknowledgements, so that the next fault hits a working cluster.
@@ -95,22 +85,17 @@ impl Load {
         let rate = acknowledged_count as f64 / self.started.elapsed().as_secs_f64();
         self.shared.stop.store(true, Ordering::Relaxed);
         let end = |producer| self.runtime.block_on(producer);
-        let outcomes: Vec<Vec<Outcome>> = self
-            .producers
-            .into_iter()
-            .map(|producer| end(producer).unwrap())
-            .collect();
+        let outcomes: Vec<Vec<Outcome>> =
+            self.producers.into_iter().map(|producer| end(producer).unwrap()).collect();
 
         let acknowledged: Vec<(usize, u64, u64)> = outcomes
             .iter()
             .enumerate()
             .flat_map(|(producer, outcomes)| {
-                (0..)
-                    .zip(outcomes)
-                    .filter_map(move |(number, outcome)| match outcome {
-                        Outcome::Committed { offset, .. } => Some((producer, number, *offset)),
-                        _ => None,
-                    })
+                (0..).zip(outcomes).filter_map(move |(number, outcome)| match outcome {
+                    Outcome::Committed { offset, .. } => Some((producer, number, *offset)),
+                    _ => None,
+                })
             })
             .collect();
         assert!(
@@ -118,20 +103,12 @@ impl Load {
             "only {} appends were acknowledged",
             acknowledged.len()
         );
-        let end = acknowledged
-            .iter()
-            .map(|(_, _, offset)| offset + 1)
-            .max()
-            .unwrap();
+        let end = acknowledged.iter().map(|(_, _, offset)| offset + 1).max().unwrap();
         let (first_bytes, records) = read_all(&self.endpoints[0], end);
 
         for (producer, number, offset) in &acknowledged {
             let found = String::from_utf8_lossy(&records[*offset as usize]);
-            assert_eq!(
-                found,
-                record(*producer, *number),
-                "acknowledged at {offset}"
-            );
+            assert_eq!(found, record(*producer, *number), "acknowledged at {offset}");
         }
         let mut next: BTreeMap<String, u64> = BTreeMap::new();
         for record in &records {
@@ -145,10 +122,7 @@ impl Load {
         for endpoint in &self.endpoints[1..] {
             let (bytes, others) = read_all(endpoint, end);
             let common = bytes.len().min(first_bytes.len());
-            assert!(
-                bytes[..common] == first_bytes[..common],
-                "the replica at {endpoint} differs"
-            );
+            assert!(bytes[..common] == first_bytes[..common], "the replica at {endpoint} differs");
             assert!(others[..end as usize] == records[..end as usize]);
         }
         let (count, stored) = (acknowledged.len(), records.len());
@@ -180,11 +154,7 @@ async fn produce(
             }
             outcomes.push(outcome);
         }
-        pending.push_back(
-            client
-                .enqueue("log-0", record(producer, number).into_bytes())
-                .await,
-        );
+        pending.push_back(client.enqueue("log-0", record(producer, number).into_bytes()).await);
         number += 1;
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
@@ -206,10 +176,7 @@ fn read_all(endpoint: &str, end: u64) -> (Vec<u8>, Vec<Vec<u8>>) {
         let (reply, found) = wire.fetched();
         // On a lagging replica, the offset is briefly past the end.
         if reply.outcome != 1 || found.records.is_empty() {
-            assert!(
-                started.elapsed() < HANG_TIMEOUT,
-                "{endpoint} lags: {reply:?}"
-            );
+            assert!(started.elapsed() < HANG_TIMEOUT, "{endpoint} lags: {reply:?}");
             std::thread::sleep(Duration::from_millis(20));
             continue;
         }

@@ -38,11 +38,7 @@ impl SingleNode {
         let dir = home.path().join("node-1");
         let address = init_cluster(std::slice::from_ref(&dir)).remove(0);
         skip_journal_fill(&dir);
-        Self {
-            processes: Processes::start(vec![dir]),
-            address,
-            _home: home,
-        }
+        Self { processes: Processes::start(vec![dir]), address, _home: home }
     }
 
     fn pid(&self) -> Pid {
@@ -94,13 +90,7 @@ fn a_process_pause_does_not_time_out_clients() {
     let mut writer = node.leader();
     let mut payload = Vec::new();
     write_record(&mut payload, &vec![7; RECORD_SIZE]);
-    let append = Append {
-        producer: 5,
-        group: 1,
-        record_count: 1,
-        epoch: 1,
-        ..Append::default()
-    };
+    let append = Append { producer: 5, group: 1, record_count: 1, epoch: 1, ..Append::default() };
     let frame = writer.frame(&append, &payload);
     writer.send_bytes(&frame[..BEFORE_SIZE]);
     let mut waiting = node.pause_with_connections(WAITING_COUNT);

@@ -49,10 +49,7 @@ fn nothing_acknowledged_is_lost_to_power_cuts() {
         }
     }
     load.wait_for_progress();
-    println!(
-        "{cycle_count} cycles, {cut_count} power cuts, {}",
-        load.check()
-    );
+    println!("{cycle_count} cycles, {cut_count} power cuts, {}", load.check());
 }
 
 /// One write for each of 200 logs: a sector filled with `byte`, at `position` of the first segment.
@@ -97,10 +94,7 @@ fn segment_writes_that_share_one_sync_survive_a_power_cut() {
             let found = found.expect("the directory entry is durable");
             let mut expected = vec![1; 4096];
             expected.resize(4096 * (1 + usize::from(cycle > 0)), byte);
-            assert!(
-                found == expected,
-                "segment of group {group} in cycle {cycle}"
-            );
+            assert!(found == expected, "segment of group {group} in cycle {cycle}");
         }
     }
 }

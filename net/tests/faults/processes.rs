@@ -48,12 +48,7 @@ pub(crate) struct Processes {
 impl Processes {
     fn spawn(dir: &Path, stderr: &File) -> Child {
         Command::new(std::env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "processes::child_main",
-                "--ignored",
-                "--nocapture",
-            ])
+            .args(["--exact", "processes::child_main", "--ignored", "--nocapture"])
             .env(SERVE, dir)
             .stdout(Stdio::null())
             .stderr(stderr.try_clone().unwrap())
@@ -65,14 +60,8 @@ impl Processes {
         let stderr = dirs.iter().map(|_| tempfile::tempfile().unwrap());
         let stderr: Vec<File> = stderr.collect();
         let children = dirs.iter().zip(&stderr);
-        let children = children
-            .map(|(dir, stderr)| Self::spawn(dir, stderr))
-            .collect();
-        Self {
-            dirs,
-            stderr,
-            children,
-        }
+        let children = children.map(|(dir, stderr)| Self::spawn(dir, stderr)).collect();
+        Self { dirs, stderr, children }
     }
 
     /// Kills a node. Panics if it has already exited, because that means it failed on its own.

@@ -35,13 +35,8 @@ fn expect(node: u64) -> v2::Message {
 }
 
 fn refusal(wire: &mut Wire) -> RefusedReason {
-    let Answer::Refused(refused) = wire.receive() else {
-        panic!("expected a refusal")
-    };
-    assert!(
-        matches!(wire.receive(), Answer::Closed),
-        "the connection stayed open after a refusal"
-    );
+    let Answer::Refused(refused) = wire.receive() else { panic!("expected a refusal") };
+    assert!(matches!(wire.receive(), Answer::Closed), "the connection stayed open after a refusal");
     assert!(!refused.detail.is_empty(), "the refusal has no explanation");
     RefusedReason::from_code(refused.reason).unwrap()
 }
@@ -57,10 +52,7 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     SplitMix64::seed_from_u64(1).fill_bytes(&mut bytes);
     noise.send_bytes(&bytes);
     // Unread bytes may make the kernel reset the connection before the refusal arrives.
-    assert!(matches!(
-        noise.receive(),
-        Answer::Refused(_) | Answer::Closed
-    ));
+    assert!(matches!(noise.receive(), Answer::Refused(_) | Answer::Closed));
 
     let mut browser = Wire::connect(&endpoint);
     browser.send_bytes(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -76,18 +68,11 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     ));
 
     let mut other_cluster = Wire::connect(&endpoint);
-    other_cluster.send(&Hello {
-        cluster: [9; 16],
-        ..hello()
-    });
+    other_cluster.send(&Hello { cluster: [9; 16], ..hello() });
     assert_eq!(refusal(&mut other_cluster), RefusedReason::WrongCluster);
 
     let mut too_new = Wire::connect(&endpoint);
-    too_new.send(&Hello {
-        version_min: 7,
-        version_max: 9,
-        ..hello()
-    });
+    too_new.send(&Hello { version_min: 7, version_max: 9, ..hello() });
     assert_eq!(refusal(&mut too_new), RefusedReason::UnsupportedVersion);
 
     let mut unknown_peer = Wire::connect(&endpoint);
@@ -133,55 +118,27 @@ fn invalid_appends_are_not_committed() {
         epoch: 2,
     };
     let record = b"\x03\0\0\0abc";
-    assert_eq!(
-        refused(Append { group: 99, ..one }, record),
-        NotCommittedReason::UnknownLog
-    );
+    assert_eq!(refused(Append { group: 99, ..one }, record), NotCommittedReason::UnknownLog);
     for record_count in [2, 0] {
-        let append = Append {
-            record_count,
-            ..one
-        };
+        let append = Append { record_count, ..one };
         assert_eq!(refused(append, record), NotCommittedReason::Malformed);
     }
-    assert_eq!(
-        refused(one, b"\xff\xff\xff\xffabc"),
-        NotCommittedReason::Malformed
-    );
-    assert_eq!(
-        refused(Append { sequence: 5, ..one }, record),
-        NotCommittedReason::SequenceGap
-    );
+    assert_eq!(refused(one, b"\xff\xff\xff\xffabc"), NotCommittedReason::Malformed);
+    assert_eq!(refused(Append { sequence: 5, ..one }, record), NotCommittedReason::SequenceGap);
     wire.send_with_payload(&one, record);
     let reply = wire.appended();
-    assert_eq!(
-        (reply.outcome, reply.offset),
-        (1, 0),
-        "a refused append was stored"
-    );
+    assert_eq!((reply.outcome, reply.offset), (1, 0), "a refused append was stored");
     let mut refused = |append: Append| {
         wire.send_with_payload(&append, record);
         let reply = wire.appended();
-        (
-            NotCommittedReason::from_code(reply.reason).unwrap(),
-            reply.offset,
-        )
+        (NotCommittedReason::from_code(reply.reason).unwrap(), reply.offset)
     };
-    assert_eq!(
-        refused(Append { epoch: 1, ..one }),
-        (NotCommittedReason::Fenced, 2)
-    );
-    assert_eq!(
-        refused(Append { sequence: 9, ..one }),
-        (NotCommittedReason::SequenceGap, 1)
-    );
+    assert_eq!(refused(Append { epoch: 1, ..one }), (NotCommittedReason::Fenced, 2));
+    assert_eq!(refused(Append { sequence: 9, ..one }), (NotCommittedReason::SequenceGap, 1));
 }
 
 fn one_node(dir: &tempfile::TempDir) -> (Cluster, String) {
-    let options = ClusterOptions {
-        node_count: 1,
-        ..ClusterOptions::default()
-    };
+    let options = ClusterOptions { node_count: 1, ..ClusterOptions::default() };
     let cluster = embed(dir.path(), options);
     let endpoint = cluster.endpoints().remove(0);
     (cluster, endpoint)
@@ -207,11 +164,7 @@ fn missing_handshakes_and_partial_frames_time_out() {
     assert_eq!(refusal(&mut stuck), RefusedReason::TimedOut);
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(9_900), "{elapsed:?}");
-    assert_eq!(
-        idle.status().groups.len(),
-        16,
-        "an idle client must not time out"
-    );
+    assert_eq!(idle.status().groups.len(), 16, "an idle client must not time out");
 }
 
 #[test]
@@ -219,9 +172,8 @@ fn a_flood_of_idle_connections_does_not_lock_out_clients_or_voters() {
     let dir = tempdir();
     let mut cluster = embed(dir.path(), ClusterOptions::default());
     let endpoint = cluster.endpoints().remove(0);
-    let mut flood: Vec<Wire> = (0..STRANGER_COUNT_MAX + 64)
-        .map(|_| Wire::connect(&endpoint))
-        .collect();
+    let mut flood: Vec<Wire> =
+        (0..STRANGER_COUNT_MAX + 64).map(|_| Wire::connect(&endpoint)).collect();
     // The oldest connections were evicted to make room for the newest.
     assert_eq!(refusal(&mut flood[0]), RefusedReason::Overloaded);
     let mut wire = Wire::greet(&endpoint);
@@ -239,9 +191,7 @@ fn a_flood_of_idle_connections_does_not_lock_out_clients_or_voters() {
 /// Stops node 2 once it has recorded its start, and returns its identity for the test to use.
 fn stop_second(cluster: &mut Cluster, dir: &Path) -> Identity {
     let identity = Identity::read(dir).unwrap();
-    eventually("the recorded start", || {
-        !pins(dir, &identity).starts.is_empty()
-    });
+    eventually("the recorded start", || !pins(dir, &identity).starts.is_empty());
     cluster.stop_node(1).unwrap();
     identity
 }
@@ -324,11 +274,7 @@ fn frames_after_a_refused_frame_are_not_processed() {
     assert_eq!(refusal(&mut early), RefusedReason::HelloMisplaced);
     valid.append(1, 3, 0, &[b"first"]);
     let reply = valid.appended();
-    assert_eq!(
-        (reply.outcome, reply.offset),
-        (1, 0),
-        "an append after a refused frame was stored"
-    );
+    assert_eq!((reply.outcome, reply.offset), (1, 0), "an append after a refused frame was stored");
 }
 
 #[test]
@@ -338,10 +284,7 @@ fn a_node_refused_by_a_peer_raises_an_alarm() {
     let dir = home.path().join("astray");
     init(&dir, &layout(1, &["127.0.0.1:1", &endpoint], &["log-0"])).unwrap();
     skip_journal_fill(&dir);
-    let node = Node::builder(&dir)
-        .listen(([127, 0, 0, 1], 0).into())
-        .start()
-        .unwrap();
+    let node = Node::builder(&dir).listen(([127, 0, 0, 1], 0).into()).start().unwrap();
     let mut wire = Wire::greet(&node.address().to_string());
     let alarm = String::from_utf8(wait_for("an alarm", || wire.status().alarms.pop())).unwrap();
     let expected = "node-2 refuses this node: wrong_cluster: frame is from cluster";
@@ -382,9 +325,7 @@ fn a_stopping_node_gives_clients_definite_outcomes() {
         }
     };
     send(1..300);
-    eventually("a commit from the stream", || {
-        idle.status().groups[0].end_offset > 1
-    });
+    eventually("a commit from the stream", || idle.status().groups[0].end_offset > 1);
     let stopping = std::thread::spawn(move || {
         cluster.stop_node(leader).unwrap();
         cluster

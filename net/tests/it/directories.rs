@@ -24,9 +24,7 @@ fn await_refusal(cluster: &Cluster, cause: &str, reason: &str) {
     for position in [0, 1] {
         eventually(cause, || {
             let alarms = alarms(cluster, position);
-            alarms
-                .iter()
-                .any(|alarm| alarm.contains("refuses node-3") && alarm.contains(cause))
+            alarms.iter().any(|alarm| alarm.contains("refuses node-3") && alarm.contains(cause))
         });
     }
     eventually(reason, || {
@@ -143,9 +141,7 @@ fn another_nodes_files_are_refused_at_startup() {
     std::fs::copy(pins("node-2"), pins("node-3")).unwrap();
     let error = cluster.start_node(THIRD).unwrap_err();
     assert!(
-        error
-            .to_string()
-            .starts_with("the pins file is damaged or belongs to another node"),
+        error.to_string().starts_with("the pins file is damaged or belongs to another node"),
         "{error}"
     );
     // A truncated file is refused too. A file with one corrupt sector is accepted.
@@ -155,15 +151,12 @@ fn another_nodes_files_are_refused_at_startup() {
     let mut damaged = own;
     damaged[100] ^= 1;
     std::fs::write(pins("node-3"), &damaged).unwrap();
-    cluster
-        .start_node(THIRD)
-        .expect("the second sector is valid");
+    cluster.start_node(THIRD).expect("the second sector is valid");
     cluster.stop_node(THIRD).unwrap();
     // The node also refuses another node's journal and identity file.
-    for (file, cause) in [
-        ("journal-0", "belongs to another node"),
-        ("node.toml", "belongs to node"),
-    ] {
+    for (file, cause) in
+        [("journal-0", "belongs to another node"), ("node.toml", "belongs to node")]
+    {
         let path = |name: &str| dir.path().join(name).join(file);
         let own = std::fs::read(path("node-3")).unwrap();
         std::fs::copy(path("node-2"), path("node-3")).unwrap();
@@ -191,13 +184,7 @@ fn a_lost_journal_is_not_recreated() {
     assert!(refused.to_string().contains("journal-0"), "{refused}");
     assert!(!journal.exists(), "the journal was recreated");
     // The node must also refuse to start when all journal files are removed.
-    for name in [
-        "journal-1",
-        "journal-2",
-        "journal-3",
-        "journal.made",
-        "journal.persist",
-    ] {
+    for name in ["journal-1", "journal-2", "journal-3", "journal.made", "journal.persist"] {
         std::fs::remove_file(dir.path().join("node-1").join(name)).unwrap();
     }
     let refused = Cluster::start(dir.path(), options()).unwrap_err();

@@ -86,9 +86,7 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
             let leases = runtime.block_on(client.leases()).unwrap();
             // The driver, the timer of renewals and two connections remain.
             runtime.metrics().num_alive_tasks() <= 4
-                && leases
-                    .iter()
-                    .all(|it| it.holder != "dropped" && it.waiting == 0)
+                && leases.iter().all(|it| it.holder != "dropped" && it.waiting == 0)
         });
         // The node answers abandoned polls when their time is over.
         runtime.block_on(async { sleep(Duration::from_millis(2500)).await });
@@ -158,21 +156,11 @@ async fn a_node_is_supervised_and_a_majority_with_lost_disks_founds_no_cluster()
     let (end, read, tail) = tokio::join!(jobs.end_offset(), unknown.read(..), tail);
     assert!(end.is_err() && read.unwrap_err().is_retryable() && tail.is_err());
     for node in &emptied {
-        let shard = node
-            .observer()
-            .observe()
-            .await
-            .unwrap()
-            .shards
-            .remove(0)
-            .state;
+        let shard = node.observer().observe().await.unwrap().shards.remove(0).state;
         let broken = shard.obstacles.iter().filter(|it| it.peer().is_some());
         assert_eq!(broken.count(), 1, "only the missing node has no link");
         let alarms = node.metrics().await.unwrap().alarms;
-        assert!(
-            alarms.iter().any(|it| it.starts_with("waiting for ")),
-            "{alarms:?}"
-        );
+        assert!(alarms.iter().any(|it| it.starts_with("waiting for ")), "{alarms:?}");
     }
     let _survivor = start("0", "a");
     for node in emptied {

@@ -17,9 +17,7 @@ fn start(dir: &std::path::Path) -> Cluster {
 
 async fn connect(cluster: &Cluster) -> Client {
     let builder = Client::builder().endpoints(cluster.endpoints());
-    let builder = builder
-        .append_timeout(HANG_TIMEOUT)
-        .request_timeout(HANG_TIMEOUT);
+    let builder = builder.append_timeout(HANG_TIMEOUT).request_timeout(HANG_TIMEOUT);
     builder.connect().await.unwrap()
 }
 
@@ -71,10 +69,7 @@ async fn only_a_borrowing_reader_gets_the_cached_bytes_themselves() {
         }
         // The first result stays alive, so a copy could not have its address.
         for borrows in [false, true] {
-            let request = ReadRequest {
-                borrows,
-                ..ReadRequest::new(23, 1 << 20)
-            };
+            let request = ReadRequest { borrows, ..ReadRequest::new(23, 1 << 20) };
             let id = writer.log_id(log).unwrap();
             let first = writer.read_stored(id, request).await.unwrap();
             let second = reader.read_stored(id, request).await.unwrap();

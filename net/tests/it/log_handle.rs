@@ -13,11 +13,7 @@ use tokio::task::JoinSet;
 
 pub(crate) fn start() -> (Cluster, TempDir) {
     let dir = tempdir();
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: vec!["a".into()],
-        ..Default::default()
-    };
+    let options = ClusterOptions { node_count: 1, logs: vec!["a".into()], ..Default::default() };
     (embed(dir.path(), options), dir)
 }
 
@@ -263,18 +259,11 @@ async fn a_reader_starts_at_the_oldest_record_the_end_or_a_time() {
     let (cluster, _dir) = start();
     let log = cluster.connect().await.unwrap().log("a");
     let record = |it: i64| Record::new("x").with_timestamp(1000 * it);
-    log.append_batch(Batch::new((0..10).map(record)))
-        .await
-        .unwrap();
+    log.append_batch(Batch::new((0..10).map(record))).await.unwrap();
     log.trim(2).await.unwrap();
     let times = [5500, 99_000].map(Start::Time);
     let mut tails = Vec::new();
-    for (start, from) in [
-        (Start::Oldest, 2),
-        (Start::End, 10),
-        (times[0], 6),
-        (times[1], 10),
-    ] {
+    for (start, from) in [(Start::Oldest, 2), (Start::End, 10), (times[0], 6), (times[1], 10)] {
         let records = log.read_from(start).await.unwrap().collect().await.unwrap();
         assert!(records.iter().map(|it| it.offset).eq(from..10), "{start:?}");
         tails.push(log.tail_from(start).await.unwrap());

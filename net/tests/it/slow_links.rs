@@ -33,15 +33,8 @@ struct Traffic {
 
 impl Link {
     fn new(break_size: usize, time_per_byte: Duration) -> Arc<Self> {
-        let traffic = Mutex::new(Traffic {
-            forwarded_size: 0,
-            free_at: Instant::now(),
-        });
-        Arc::new(Self {
-            break_size,
-            time_per_byte,
-            traffic,
-        })
+        let traffic = Mutex::new(Traffic { forwarded_size: 0, free_at: Instant::now() });
+        Arc::new(Self { break_size, time_per_byte, traffic })
     }
 
     fn forwarded_size(&self) -> usize {
@@ -112,11 +105,7 @@ async fn catch_up_over(link: &Arc<Link>) {
         }
         thread::sleep(Duration::from_millis(10));
     }
-    eprintln!(
-        "caught up in {:?}, with {} bytes",
-        started.elapsed(),
-        link.forwarded_size()
-    );
+    eprintln!("caught up in {:?}, with {} bytes", started.elapsed(), link.forwarded_size());
     client.close().await;
     for node in others.into_iter().chain([third]) {
         node.stop().unwrap();
@@ -135,8 +124,5 @@ async fn a_slow_link_causes_little_retransmission() {
     catch_up_over(&link).await;
     let forwarded_size = link.forwarded_size();
     let record_size = RECORD_SIZE * RECORD_COUNT as usize;
-    assert!(
-        forwarded_size < record_size * 3 / 2,
-        "{forwarded_size} bytes"
-    );
+    assert!(forwarded_size < record_size * 3 / 2, "{forwarded_size} bytes");
 }

@@ -117,10 +117,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 
     /// The next line without its newline, if it is available without reading.
     fn take_line(&mut self) -> Result<Option<Bytes>, LineError> {
-        assert!(
-            self.searched <= self.buffer.len(),
-            "the search position is beyond the buffer"
-        );
+        assert!(self.searched <= self.buffer.len(), "the search position is beyond the buffer");
         let newline = memchr::memchr(b'\n', &self.buffer[self.searched..]);
         let line = match newline {
             Some(at) => {
@@ -212,10 +209,7 @@ fn remarks(line: &[u8]) -> Vec<String> {
     }
     if let Some(name) = Wide::detect(line).map(Wide::name) {
         let what = format!("the input looks like {name}, and is split at each newline byte");
-        return vec![warning(
-            &what,
-            &format!("convert it with 'iconv -f {name} -t UTF-8'"),
-        )];
+        return vec![warning(&what, &format!("convert it with 'iconv -f {name} -t UTF-8'"))];
     }
     let mut remarks = Vec::new();
     let rest = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
@@ -253,11 +247,7 @@ impl Generated {
     /// `count` records of `size` bytes. `None` if the highest number would not fit that size.
     pub fn new(count: u64, size: usize) -> Option<Self> {
         let digits = count.saturating_sub(1).to_string().len();
-        (size >= digits).then_some(Self {
-            next: 0,
-            count,
-            size,
-        })
+        (size >= digits).then_some(Self { next: 0, count, size })
     }
 
     /// Leaves out the first `skip` records.
@@ -324,9 +314,7 @@ mod tests {
         format: Format,
         skip: u64,
     ) -> Result<Vec<Bytes>, LineError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
             let mut lines = Lines::new(Pieces { bytes, size }, format, skip);
             let mut all = Vec::new();
@@ -347,11 +335,7 @@ mod tests {
         let text = b"one\n\n\xff\x00\r\nlast";
         let expected: [&[u8]; 4] = [b"one", b"", b"\xff\x00\r", b"last"];
         for size in 1..=text.len() {
-            assert_eq!(
-                lines(text, size).expect("readable"),
-                expected,
-                "pieces of {size}"
-            );
+            assert_eq!(lines(text, size).expect("readable"), expected, "pieces of {size}");
         }
         assert!(lines(b"", 1).expect("readable").is_empty());
         assert_eq!(lines(b"\n", 1).expect("readable"), [Bytes::new()]);
@@ -378,10 +362,7 @@ mod tests {
             };
             let bytes: Vec<u8> = match random.usize(..3) {
                 0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                1 => text
-                    .chars()
-                    .flat_map(|it| u32::from(it).to_be_bytes())
-                    .collect(),
+                1 => text.chars().flat_map(|it| u32::from(it).to_be_bytes()).collect(),
                 _ => text.clone().into(),
             };
             let (size, skip) = (random.usize(1..50), random.usize(..=values.len()));
@@ -415,10 +396,7 @@ mod tests {
         text.insert(1, b'x');
         assert!(matches!(lines(&text, 100_000), Err(LineError::TooLong(2))));
         text.pop();
-        assert!(matches!(
-            lines(&text, text.len()),
-            Err(LineError::TooLong(2))
-        ));
+        assert!(matches!(lines(&text, text.len()), Err(LineError::TooLong(2))));
     }
 
     #[test]
@@ -426,13 +404,7 @@ mod tests {
         let records: Vec<_> = Generated::new(12, 8).expect("they fit").collect();
         assert_eq!(records[0], "0 abcdef");
         assert_eq!(records[11], "11 lmnop");
-        assert_eq!(
-            Generated::new(11, 2)
-                .expect("they fit")
-                .last()
-                .expect("some"),
-            "10"
-        );
+        assert_eq!(Generated::new(11, 2).expect("they fit").last().expect("some"), "10");
         assert!(Generated::new(11, 1).is_none());
         assert_eq!(Generated::new(0, 1).expect("none fits").count(), 0);
     }

@@ -79,10 +79,8 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let names = survey.logs.iter().filter(is_selected);
     let names: Vec<String> = names.map(|log| log.name.clone()).collect();
     // Logs that have a leader now are left alone, even if they lose it later.
-    let stuck: Vec<String> = leaderless(&survey, &names)
-        .iter()
-        .map(|log| log.name.clone())
-        .collect();
+    let stuck: Vec<String> =
+        leaderless(&survey, &names).iter().map(|log| log.name.clone()).collect();
     validate(&survey, &stuck)?;
     if args.flags.dry_run {
         for log in &stuck {
@@ -91,9 +89,7 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         let step = |log: &Log| {
             let end = log
                 .end_offset
-                .map_or("its last intact record".into(), |it| {
-                    format!("offset {}", it.0)
-                });
+                .map_or("its last intact record".into(), |it| format!("offset {}", it.0));
             format!(
                 "continue {} from its most complete replica; acknowledged records from {end} on may be lost, and their offsets used again",
                 log.name
@@ -137,10 +133,7 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             accept_for_kept(&client, &survey, &log.name, deadline).await?;
         }
     }
-    let mut report = Report {
-        schema: "ringwood.accept-loss/v1",
-        logs: Vec::new(),
-    };
+    let mut report = Report { schema: "ringwood.accept-loss/v1", logs: Vec::new() };
     for log in survey.logs.iter().filter(|log| names.contains(&log.name)) {
         // Waits until the new leader has committed its recovered entries.
         let end = client.end_offset(&log.name).await;
@@ -209,8 +202,7 @@ fn is_stuck(log: &Log) -> bool {
 /// The named logs that have no leader.
 fn leaderless<'a>(survey: &'a Survey, names: &[String]) -> Vec<&'a Log> {
     let logs = survey.logs.iter();
-    logs.filter(|log| log.leader.is_none() && names.contains(&log.name))
-        .collect()
+    logs.filter(|log| log.leader.is_none() && names.contains(&log.name)).collect()
 }
 
 /// Requires that each leaderless log has an unsure replica, and that all nodes are reachable.

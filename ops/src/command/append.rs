@@ -126,20 +126,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             checked = check(&client, &args.log, &args.options, source, reads) => checked?,
             _ = stop.requested() => return Ok(Exit::Interrupted),
         }
-        let what = args.count.map_or("each line of the input".into(), |it| {
-            format!("{} records", it - args.skip)
-        });
+        let what = args
+            .count
+            .map_or("each line of the input".into(), |it| format!("{} records", it - args.skip));
         return print_steps(global, &[format!("append {what} to {}", args.log)]);
     }
-    let (tally, ending) = append(
-        &client,
-        &args.log,
-        &args.options,
-        source,
-        args.skip,
-        &mut stop,
-    )
-    .await;
+    let (tally, ending) =
+        append(&client, &args.log, &args.options, source, args.skip, &mut stop).await;
     let summary = tally.summary(&args.log);
     let _ = match global.output {
         Output::Json => output::print_json(&summary)?,

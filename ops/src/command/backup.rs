@@ -162,19 +162,11 @@ impl Choice {
         warnings: &mut Vec<String>,
         global: &Global,
     ) -> Result<Backup, Failure> {
-        let catalog = connect(global)
-            .await?
-            .catalog()
-            .await
-            .map_err(connect::catalog_failure)?;
+        let catalog = connect(global).await?.catalog().await.map_err(connect::catalog_failure)?;
         let wanted = Wanted {
             name,
             folder: self.id.as_deref(),
-            own_folder: catalog
-                .topology()
-                .archive
-                .as_ref()
-                .map(|it| format!("{:016x}", it.id)),
+            own_folder: catalog.topology().archive.as_ref().map(|it| format!("{:016x}", it.id)),
         };
         let root = Store::open(&self.location, false, timeout(global)).await?;
         let open = async |folder: &str| {
@@ -191,22 +183,13 @@ fn timeout(global: &Global) -> Duration {
 
 async fn connect(global: &Global) -> Result<Client, Failure> {
     let timeout = Some(timeout(global));
-    connect::open(&Global {
-        timeout,
-        ..global.clone()
-    })
-    .await
+    connect::open(&Global { timeout, ..global.clone() }).await
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     match args.subcommand {
-        Subcommand::Create {
-            location,
-            full,
-            exclude,
-            flags,
-        } => {
+        Subcommand::Create { location, full, exclude, flags } => {
             let client = connect(global).await?;
             let options = Options {
                 is_full: full,
@@ -226,27 +209,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             manage::list(&store, long, global).await
         }
         Subcommand::Prune(args) => manage::prune(args, global).await,
-        Subcommand::RestoreLog {
-            backup,
-            name,
-            new_name,
-            from_archive,
-            flags,
-        } => {
+        Subcommand::RestoreLog { backup, name, new_name, from_archive, flags } => {
             let mut warnings = Vec::new();
             let backup = match from_archive {
                 true => backup.open_archive(&name, &mut warnings, global).await?,
                 false => backup.open(global).await?,
             };
-            restore_log(
-                &backup,
-                warnings,
-                &name,
-                new_name.as_ref().unwrap_or(&name),
-                flags,
-                global,
-            )
-            .await
+            restore_log(&backup, warnings, &name, new_name.as_ref().unwrap_or(&name), flags, global)
+                .await
         }
         Subcommand::Verify(choice) => verify(&choice.open(global).await?, global).await,
         Subcommand::Restore(args) => restore(args, global).await,
@@ -270,10 +240,7 @@ async fn verify(backup: &Backup, global: &Global) -> Result<Exit, Failure> {
         }
     }
     let size = logs.values().map(|it| it.size()).sum();
-    last_damage.map_or_else(
-        || report(global, &backup.manifest, size, "verified", Vec::new()),
-        Err,
-    )
+    last_damage.map_or_else(|| report(global, &backup.manifest, size, "verified", Vec::new()), Err)
 }
 
 async fn restore_log(
@@ -309,11 +276,7 @@ async fn restore_log(
     print(
         global,
         &document,
-        &format!(
-            "restored {new_name} from {}: {} copied\n",
-            backup.title(),
-            show(size)
-        ),
+        &format!("restored {new_name} from {}: {} copied\n", backup.title(), show(size)),
     )
 }
 
@@ -324,21 +287,14 @@ fn leave_out(backup: &mut Backup, args: &RestoreArgs) -> Result<(), Failure> {
         (args.exclude.iter().map(|it| (it, false))).chain(args.defer.iter().map(|it| (it, true)))
     {
         if is_deferred || name != KAFKA_GROUPS_LOG {
-            let groups = Vec::from_iter(
-                import::select(backup, name, name)?
-                    .iter()
-                    .map(|it| it.group),
-            );
+            let groups =
+                Vec::from_iter(import::select(backup, name, name)?.iter().map(|it| it.group));
             let source = is_deferred.then(|| backup.source(name, name));
-            groups
-                .iter()
-                .for_each(|it| backup.catalog.set_restoring(*it, source));
+            groups.iter().for_each(|it| backup.catalog.set_restoring(*it, source));
         }
     }
     let logs = backup.catalog.topology().logs.clone();
-    backup
-        .catalog
-        .retain_logs(|it| !excluded.has(&logs[&it].name));
+    backup.catalog.retain_logs(|it| !excluded.has(&logs[&it].name));
     (backup.manifest.logs).retain(|it, _| backup.catalog.topology().logs.contains_key(it));
     Ok(())
 }
@@ -347,12 +303,8 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     let mut backup = args.backup.open(global).await?;
     leave_out(&mut backup, &args)?;
     let (manifest, id) = (&backup.manifest, backup.manifest.name());
-    let layout = Layout {
-        cluster: args.cluster,
-        node: args.node,
-        voters: args.voters,
-        logs: Vec::new(),
-    };
+    let layout =
+        Layout { cluster: args.cluster, node: args.node, voters: args.voters, logs: Vec::new() };
     let warnings = check_names(&backup, &layout)?;
     let ends = manifest.logs.iter().map(|(group, it)| (*group, it.end));
     let is_main = |(group, _): &(GroupId, u64)| !backup.catalog.topology().logs[group].is_kept();
@@ -370,10 +322,7 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         spread: &spread,
         ends: &ends,
         catalog: &backup.catalog,
-        description: &format!(
-            "backup {id} of {} ({})",
-            manifest.cluster, manifest.cluster_id
-        ),
+        description: &format!("backup {id} of {} ({})", manifest.cluster, manifest.cluster_id),
         time: UnixSeconds(manifest.written_ms / 1000),
     };
     let shard_count = args.shards.unwrap_or(backup.catalog.topology().shard_count);
@@ -383,9 +332,7 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     };
     let disk_failure = |error| refusal::of_disk(&error);
     let groups = Restore::plan(&args.dir, &layout, shard_count, source).map_err(failure)?;
-    let held = groups
-        .iter()
-        .filter_map(|it| manifest.logs.get_key_value(it));
+    let held = groups.iter().filter_map(|it| manifest.logs.get_key_value(it));
     let (held, dir) = (Vec::from_iter(held), args.dir.display());
     held.iter().try_for_each(|(it, _)| backup.check(**it))?;
     let size = held.iter().map(|(_, it)| it.size()).sum();
@@ -408,15 +355,12 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     };
     let mut objects = backup.read(held.iter().map(|(group, _)| **group).collect(), 0);
     for &(group, copy) in &held {
-        let mut log = node
-            .log(*group, copy.first(), copy.size())
-            .map_err(disk_failure)?;
+        let mut log = node.log(*group, copy.first(), copy.size()).map_err(disk_failure)?;
         for _ in copy.objects(*group) {
             let bytes = objects.next().await.expect("one for each object")?;
             log.push(&blocks(&bytes)).map_err(disk_failure)?;
         }
-        log.finish(copy.start, copy.fence, &copy.open(), &copy.committed)
-            .map_err(disk_failure)?;
+        log.finish(copy.start, copy.fence, &copy.open(), &copy.committed).map_err(disk_failure)?;
     }
     node.finish().map_err(failure)?;
     let exit = report(global, manifest, size, "restored", warnings)?;

@@ -54,12 +54,8 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
     }
     if args.http.is_empty() {
         let cluster = client.cluster();
-        let hosts = cluster
-            .nodes
-            .iter()
-            .filter_map(|it| it.address.rsplit_once(':'));
-        args.http
-            .extend(hosts.map(|(host, _)| format!("{host}:{HTTP_PORT}")));
+        let hosts = cluster.nodes.iter().filter_map(|it| it.address.rsplit_once(':'));
+        args.http.extend(hosts.map(|(host, _)| format!("{host}:{HTTP_PORT}")));
     }
     let mut metrics = BTreeMap::new();
     for (address, scraped) in scrape(args.http, global).await? {
@@ -83,13 +79,8 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         .and_then(|mut it| it.write_all(format!("{document:#}\n").as_bytes()));
     written
         .map_err(|error| bad_file(&path, error).fix("name a new file in a writable directory"))?;
-    missing
-        .iter()
-        .for_each(|it| output::message(format!("warning: left out {it}")));
-    let _ = output::print(&format!(
-        "wrote {}; read it before you share it\n",
-        path.display()
-    ))?;
+    missing.iter().for_each(|it| output::message(format!("warning: left out {it}")));
+    let _ = output::print(&format!("wrote {}; read it before you share it\n", path.display()))?;
     Ok(Exit::Ok)
 }
 
@@ -99,18 +90,14 @@ async fn scrape(
 ) -> Result<BTreeMap<String, Result<String, String>>, Failure> {
     #[expect(deprecated, reason = "the nodes use the same provider")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = reqwest::Client::builder()
-        .timeout(global.timeout())
-        .no_proxy();
+    let builder = reqwest::Client::builder().timeout(global.timeout()).no_proxy();
     let builder = builder.redirect(reqwest::redirect::Policy::none());
     let (builder, scheme) = match client_config(&global.tls)? {
         Some(config) => (builder.tls_backend_preconfigured(config), "https"),
         // The machine may have no CA certificates.
         None => (builder.tls_certs_only([]), "http"),
     };
-    let client = builder
-        .build()
-        .map_err(|error| Failure::new(Exit::Internal, error))?;
+    let client = builder.build().map_err(|error| Failure::new(Exit::Internal, error))?;
     let get = async |address: String| {
         let request = client.get(format!("{scheme}://{address}/metrics")).send();
         let text = match async { request.await?.error_for_status()?.text().await }.await {
@@ -123,9 +110,5 @@ async fn scrape(
         };
         (address, text)
     };
-    Ok(stream::iter(addresses)
-        .map(&get)
-        .buffer_unordered(PARALLEL_COUNT)
-        .collect()
-        .await)
+    Ok(stream::iter(addresses).map(&get).buffer_unordered(PARALLEL_COUNT).collect().await)
 }

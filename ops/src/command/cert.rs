@@ -82,15 +82,9 @@ enum Subcommand {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     match args.subcommand {
         Subcommand::Cluster(it) => return certificates::run(it, global).await,
-        Subcommand::Init {
-            dir,
-            valid_for,
-            flags,
-        } => {
-            let (authority, admin) = (
-                Authority(&dir),
-                ["crt", "key"].map(|it| format!("{FIRST_ADMIN}.{it}")),
-            );
+        Subcommand::Init { dir, valid_for, flags } => {
+            let (authority, admin) =
+                (Authority(&dir), ["crt", "key"].map(|it| format!("{FIRST_ADMIN}.{it}")));
             if flags.dry_run {
                 authority.check_is_new()?;
                 let files = [CA_FILE, CA_KEY_FILE, GOSSIP_KEY_FILE, &admin[0], &admin[1]];
@@ -111,15 +105,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 std::path::absolute(&admin).unwrap_or(admin).display()
             ));
         }
-        Subcommand::Issue {
-            node,
-            host,
-            user,
-            dir,
-            valid_for,
-            force,
-            flags,
-        } => {
+        Subcommand::Issue { node, host, user, dir, valid_for, force, flags } => {
             let (authority, is_node) = (Authority(&dir), node.is_some());
             let name = node.or(user).expect("one of them is required");
             let path = authority.certificate(&name);
@@ -141,10 +127,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
             let old = certificates::read(&path);
             authority.issue(subject, valid_for)?;
-            let _ = output::print(&format!(
-                "{}: created {name}.crt and {name}.key\n",
-                dir.display()
-            ))?;
+            let _ =
+                output::print(&format!("{}: created {name}.crt and {name}.key\n", dir.display()))?;
             output::message(match is_node {
                 true => format!(
                     "next: copy them, {CA_FILE} and {GOSSIP_KEY_FILE} to the node, and run 'ringwood serve DIR --tls-cert {name}.crt'"
@@ -172,9 +156,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = parse_age(text)?;
     let is_in_range = (Duration::from_secs(1)..=101 * YEAR).contains(&lifetime);
-    is_in_range
-        .then_some(lifetime)
-        .ok_or_else(|| "expected 1s to 100years".into())
+    is_in_range.then_some(lifetime).ok_or_else(|| "expected 1s to 100years".into())
 }
 
 /// Rejects names that are unsafe as file names, because the certificate is written to `NAME.crt`.

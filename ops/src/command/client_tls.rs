@@ -13,10 +13,7 @@ pub(super) fn bad_file(path: &Path, cause: impl std::fmt::Display) -> Failure {
 
 /// `None` for plaintext. A CA without a certificate is enough.
 pub(super) fn client_config(files: &tls::Files) -> Result<Option<ClientConfig>, Failure> {
-    let beside = files
-        .tls_cert
-        .as_ref()
-        .map(|it| it.with_file_name(tls::CA_FILE));
+    let beside = files.tls_cert.as_ref().map(|it| it.with_file_name(tls::CA_FILE));
     let Some(ca) = files.tls_ca.clone().or(beside) else {
         return Ok(None);
     };
@@ -34,10 +31,7 @@ pub(super) fn client_config(files: &tls::Files) -> Result<Option<ClientConfig>, 
     let Some(certificate) = &files.tls_cert else {
         return Ok(Some(builder.with_no_client_auth()));
     };
-    let path = files
-        .tls_key
-        .clone()
-        .unwrap_or_else(|| tls::key_of(certificate));
+    let path = files.tls_key.clone().unwrap_or_else(|| tls::key_of(certificate));
     let key = pem::private_key(&read(&path)?).map_err(|cause| bad_file(&path, cause))?;
     let config = builder.with_client_auth_cert(chain(certificate)?, key);
     Ok(Some(config.map_err(|cause| bad_file(&path, cause))?))

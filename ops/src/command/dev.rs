@@ -98,9 +98,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     check(&args)?;
     let home = Home::open_or_create(args.dir.as_deref(), args.nodes)?;
     super::serve::warn_of_storage(&home.path);
-    let brokers = args
-        .kafka_port
-        .map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
+    let brokers =
+        args.kafka_port.map_or(Ok(Vec::new()), |port| addresses(port, home.node_count))?;
     let pages = match args.http_port {
         0 => vec!["127.0.0.1:0".to_owned(); home.node_count],
         port => addresses(port, home.node_count)?,
@@ -128,10 +127,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     }
     let page = match &nodes {
         Nodes::Embedded(_) => servers[0].url().to_string(),
-        Nodes::Processes(children) => children
-            .iter()
-            .find_map(|it| it.url.clone())
-            .unwrap_or_default(),
+        Nodes::Processes(children) => {
+            children.iter().find_map(|it| it.url.clone()).unwrap_or_default()
+        }
     };
     super::serve::warn_of_debug_build();
     tokio::select! {
@@ -160,16 +158,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
 fn check(args: &Args) -> Result<(), Failure> {
     let count = args.nodes.unwrap_or(1);
     if count == 0 || count > VOTER_COUNT_MAX {
-        return Err(Failure::new(
-            Exit::Usage,
-            format!("cannot run a cluster of {count} nodes"),
-        )
-        .fix(format!("use --nodes 1 to {VOTER_COUNT_MAX}")));
+        return Err(Failure::new(Exit::Usage, format!("cannot run a cluster of {count} nodes"))
+            .fix(format!("use --nodes 1 to {VOTER_COUNT_MAX}")));
     }
-    let port = args
-        .port
-        .max(args.kafka_port.unwrap_or(0))
-        .max(args.http_port);
+    let port = args.port.max(args.kafka_port.unwrap_or(0)).max(args.http_port);
     if port > u16::MAX - VOTER_COUNT_MAX as u16 {
         let cause = format!("port {port} is too high: the nodes need consecutive ports");
         return Err(
@@ -194,10 +186,7 @@ impl Nodes {
         pages: &[String],
         secure: Option<&Secure>,
     ) -> Result<Self, Failure> {
-        let shard_count = args
-            .shards
-            .map(usize::from)
-            .or_else(|| stored_shard_count(&home.path));
+        let shard_count = args.shards.map(usize::from).or_else(|| stored_shard_count(&home.path));
         // A shard without a log would only cost disk space.
         let shard_count = shard_count
             .unwrap_or_else(|| (core_count() / home.node_count).clamp(1, default_logs().len()));
@@ -283,11 +272,7 @@ impl Nodes {
 async fn watch_embedded(cluster: &mut Cluster) -> Failure {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        cluster
-            .nodes()
-            .iter()
-            .flatten()
-            .for_each(logging::log_notices);
+        cluster.nodes().iter().flatten().for_each(logging::log_notices);
         let ended = |node: &Option<Node>| node.as_ref().is_some_and(|node| !node.is_running());
         let Some(position) = cluster.nodes().iter().position(ended) else {
             continue;
@@ -334,11 +319,9 @@ async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: 
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     while !brokers.is_empty()
-        && !ringwood_kafka::brokers(&client).await.is_ok_and(|all| {
-            brokers
-                .iter()
-                .all(|it| all.values().any(|known| known == it))
-        })
+        && !ringwood_kafka::brokers(&client)
+            .await
+            .is_ok_and(|all| brokers.iter().all(|it| all.values().any(|known| known == it)))
     {
         say("the Kafka listeners have not registered");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -371,11 +354,7 @@ fn ready(
     let mut text = format!("ready {}\n", endpoints.join(","));
     if let Nodes::Processes(children) = nodes {
         for (child, endpoint) in children.iter().zip(&endpoints) {
-            text.push_str(&format!(
-                "  {} {endpoint} pid {}\n",
-                child.name(),
-                child.pid
-            ));
+            text.push_str(&format!("  {} {endpoint} pid {}\n", child.name(), child.pid));
         }
     }
     text.push_str(&format!("  data in {}\n", home.path.display()));
@@ -388,14 +367,8 @@ fn ready(
     if profile::selected().is_some() {
         text.push_str(&format!("  unset {}\n", profile::VARIABLE));
     }
-    if endpoints
-        .first()
-        .is_none_or(|first| first != "127.0.0.1:7401")
-    {
-        text.push_str(&format!(
-            "  export RINGWOOD_ENDPOINTS={}\n",
-            endpoints.join(",")
-        ));
+    if endpoints.first().is_none_or(|first| first != "127.0.0.1:7401") {
+        text.push_str(&format!("  export RINGWOOD_ENDPOINTS={}\n", endpoints.join(",")));
     }
     text.extend(secure.map(Secure::exports));
     for (words, note) in [

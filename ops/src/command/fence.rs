@@ -35,11 +35,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
-    let Args {
-        log,
-        token,
-        flags: Unasked { dry_run, .. },
-    } = args;
+    let Args { log, token, flags: Unasked { dry_run, .. } } = args;
     let client = connect::open(global).await?;
     connect::require_log(&client, &log).await?;
     let fault = |error| append_failure(&format!("cannot fence {log}"), error);

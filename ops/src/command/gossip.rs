@@ -85,17 +85,11 @@ impl Sources {
         Err(if let Some(denial) = denial {
             refusal::with_exit(Exit::Auth, denial)
         } else if has_old_node {
-            Failure::new(
-                Exit::Refused,
-                "the reachable nodes run a release without gossip",
-            )
-            .fix("upgrade them")
+            Failure::new(Exit::Refused, "the reachable nodes run a release without gossip")
+                .fix("upgrade them")
         } else {
-            Failure::new(
-                Exit::Unreachable,
-                format!("no node answered: {}", errors.join(", ")),
-            )
-            .fix("start the nodes, or check --endpoints")
+            Failure::new(Exit::Unreachable, format!("no node answered: {}", errors.join(", ")))
+                .fix("start the nodes, or check --endpoints")
         })
     }
 }
@@ -152,17 +146,10 @@ fn page(view: &View) -> String {
     }
     let mut page = format!(
         "{} of {} members alive, as seen by {}; gossip is {}encrypted\n",
-        view.members
-            .iter()
-            .filter(|it| it.state == Some(State::Alive))
-            .count(),
+        view.members.iter().filter(|it| it.state == Some(State::Alive)).count(),
         view.members.len() + view.unseen.len(),
         view.node,
-        if view.condition.encrypted == Some(true) {
-            ""
-        } else {
-            "not "
-        },
+        if view.condition.encrypted == Some(true) { "" } else { "not " },
     );
     page.extend(view.condition.problem.iter().map(|it| format!("  {it}\n")));
     if !view.unseen.is_empty() {
@@ -178,15 +165,11 @@ fn page(view: &View) -> String {
 fn change_lines(before: &View, after: &View) -> String {
     let now = humantime::format_rfc3339_millis(SystemTime::now());
     let is_unchanged = |member: &Member| {
-        before
-            .members
-            .iter()
-            .filter(|old| old.name == member.name)
-            .any(|old| {
-                let mut old = old.clone();
-                old.phi = member.phi;
-                old == *member
-            })
+        before.members.iter().filter(|old| old.name == member.name).any(|old| {
+            let mut old = old.clone();
+            old.phi = member.phi;
+            old == *member
+        })
     };
     let changed = after.members.iter().filter(|it| !is_unchanged(it));
     changed

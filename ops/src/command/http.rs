@@ -19,13 +19,7 @@ pub(crate) struct Flags {
     #[arg(long, requires = "http", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_host)]
     http_host: Vec<String>,
     /// Who may see records, consumer groups and leases in the console without a client certificate
-    #[arg(
-        long,
-        requires = "http",
-        value_name = "WHO",
-        value_enum,
-        default_value_t
-    )]
+    #[arg(long, requires = "http", value_name = "WHO", value_enum, default_value_t)]
     http_records: Audience,
 }
 
@@ -34,7 +28,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if text.is_empty() || !text.bytes().all(is_plain) {
         return Err(
-            "expected a domain name without scheme or port, such as ringwood.example.com".into(),
+            "expected a domain name without scheme or port, such as ringwood.example.com".into()
         );
     }
     Ok(text.to_owned())
@@ -64,24 +58,14 @@ pub(super) struct Bound {
 
 pub(super) fn bind(address: SocketAddr) -> Result<Bound, Failure> {
     let socket = TcpListener::bind(address).map_err(|error| {
-        Failure::new(
-            Exit::Refused,
-            format!("cannot listen for HTTP on {address}: {error}"),
-        )
-        .fix("use an address of this machine, and a free port")
+        Failure::new(Exit::Refused, format!("cannot listen for HTTP on {address}: {error}"))
+            .fix("use an address of this machine, and a free port")
     })?;
-    Ok(Bound {
-        socket,
-        hosts: Vec::new(),
-        audience: Audience::default(),
-    })
+    Ok(Bound { socket, hosts: Vec::new(), audience: Audience::default() })
 }
 
 pub(super) fn start_failure(error: std::io::Error) -> Failure {
-    Failure::new(
-        Exit::Internal,
-        format!("cannot start the HTTP listener: {error}"),
-    )
+    Failure::new(Exit::Internal, format!("cannot start the HTTP listener: {error}"))
 }
 
 impl Bound {

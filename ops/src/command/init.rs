@@ -88,9 +88,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         let (dir, Layout { node, cluster, .. }) = (args.dir.display(), layout);
         return print_steps(
             global,
-            &[format!(
-                "create {node} of the new cluster {cluster} in {dir}"
-            )],
+            &[format!("create {node} of the new cluster {cluster} in {dir}")],
         );
     }
     found(&args)
@@ -119,15 +117,9 @@ fn found(args: &Args) -> Result<Exit, Failure> {
     let (voters, logs) = (layout.voters.len(), layout.logs.len());
     if voters.is_multiple_of(2) {
         let fewer = voters - 1;
-        output::message(format!(
-            "note: {voters} voters tolerate no more failures than {fewer}"
-        ));
+        output::message(format!("note: {voters} voters tolerate no more failures than {fewer}"));
     }
-    let shards = if shard_count > 1 {
-        format!(", {shard_count} shards")
-    } else {
-        String::new()
-    };
+    let shards = if shard_count > 1 { format!(", {shard_count} shards") } else { String::new() };
     let _ = output::print(&format!(
         "{dir}: {node} of cluster {}, {voters} voters, {logs} logs{shards}\n",
         layout.cluster
@@ -143,9 +135,7 @@ fn found(args: &Args) -> Result<Exit, Failure> {
             "note: each log is on one shard, so only {logs} of {shard_count} shards will have work"
         ));
     } else if shard_count > cores {
-        output::message(format!(
-            "note: {shard_count} shards will share {cores} cores"
-        ));
+        output::message(format!("note: {shard_count} shards will share {cores} cores"));
     }
     output::message(format!("next: ringwood serve {dir}"));
     Ok(Exit::Ok)
@@ -163,12 +153,9 @@ pub(crate) fn layout_failure(error: &ConfigError) -> Failure {
 }
 
 async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Failure> {
-    let client = connect::open(&Global {
-        endpoints: args.join,
-        cluster: args.cluster,
-        ..global.clone()
-    })
-    .await;
+    let client =
+        connect::open(&Global { endpoints: args.join, cluster: args.cluster, ..global.clone() })
+            .await;
     let client = client.map_err(|failure| match failure.exit() {
         Exit::Unreachable => failure.fix("give --join the address of a running member"),
         Exit::Auth if global.tls.tls_cert.is_none() => {
@@ -177,9 +164,8 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         _ => failure,
     })?;
     let principal = global.tls.load()?.map(|tls| tls.principal());
-    if let Some(Principal::Node(name)) = principal
-        .as_ref()
-        .filter(|it| **it != Principal::Node(args.node.clone()))
+    if let Some(Principal::Node(name)) =
+        principal.as_ref().filter(|it| **it != Principal::Node(args.node.clone()))
     {
         return Err(Failure::new(
             Exit::Auth,
@@ -201,31 +187,19 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
             address,
             rack: args.rack.unwrap_or_default(),
         };
-        let plan = client
-            .plan(&change)
-            .await
-            .map_err(connect::catalog_failure)?;
-        plan.warnings
-            .iter()
-            .for_each(|it| output::message(format!("warning: {it}")));
+        let plan = client.plan(&change).await.map_err(connect::catalog_failure)?;
+        plan.warnings.iter().for_each(|it| output::message(format!("warning: {it}")));
         return print_steps(global, &[step]);
     }
-    let members = client
-        .overview()
-        .await
-        .map_err(connect::catalog_failure)?
-        .members;
-    let node = VoterAddress {
-        name: args.node,
-        address,
-    };
-    ringwood_net::join(&args.dir, &client, &node, args.rack.as_deref())
-        .await
-        .map_err(|error| match error {
+    let members = client.overview().await.map_err(connect::catalog_failure)?.members;
+    let node = VoterAddress { name: args.node, address };
+    ringwood_net::join(&args.dir, &client, &node, args.rack.as_deref()).await.map_err(|error| {
+        match error {
             JoinError::Catalog(error) => connect::catalog_failure(error),
             JoinError::Config(error) => refusal::of_config(&error),
             error => Failure::new(Exit::Internal, error),
-        })?;
+        }
+    })?;
     let (name, dir) = (&node.name, args.dir.display());
     let _ = output::print(&format!("{dir}: {name} is joining cluster {cluster}\n"))?;
     let replaced = members.iter().find(|it| {
@@ -255,13 +229,9 @@ pub(crate) fn parse_shards(text: &str) -> Result<u16, String> {
 
 /// Reads NAME=HOST:PORT.
 pub(crate) fn parse_voter(text: &str) -> Result<VoterAddress, String> {
-    let (name, address) = text
-        .split_once('=')
-        .ok_or_else(|| format!("'{text}' is not NAME=HOST:PORT"))?;
-    Ok(VoterAddress {
-        name: parse_name(name)?,
-        address: parse_address(address)?,
-    })
+    let (name, address) =
+        text.split_once('=').ok_or_else(|| format!("'{text}' is not NAME=HOST:PORT"))?;
+    Ok(VoterAddress { name: parse_name(name)?, address: parse_address(address)? })
 }
 
 #[cfg(test)]
@@ -279,10 +249,7 @@ mod tests {
             rack: None,
             flags: Unasked::default(),
             node: node.into(),
-            voters: voters
-                .iter()
-                .map(|voter| parse_voter(voter).expect("well formed"))
-                .collect(),
+            voters: voters.iter().map(|voter| parse_voter(voter).expect("well formed")).collect(),
             logs: logs.iter().map(ToString::to_string).collect(),
         }
     }
@@ -309,10 +276,7 @@ mod tests {
     #[test]
     fn a_voter_is_a_name_and_an_address() {
         let voter = parse_voter("node-1=127.0.0.1:7401").expect("well formed");
-        assert_eq!(
-            (voter.name.as_str(), voter.address.as_str()),
-            ("node-1", "127.0.0.1:7401")
-        );
+        assert_eq!((voter.name.as_str(), voter.address.as_str()), ("node-1", "127.0.0.1:7401"));
         for text in ["", "node-1", "=h:1", "a=", "a=h:0", "a b=h:1"] {
             assert!(parse_voter(text).is_err(), "{text:?} was accepted");
         }

@@ -104,11 +104,7 @@ struct PlaceReport {
 impl PlaceReport {
     fn of(lsn: Lsn) -> Self {
         let (file, byte) = journal_place(lsn);
-        Self {
-            lsn: Wide(lsn.0),
-            file,
-            byte: Wide(byte),
-        }
+        Self { lsn: Wide(lsn.0), file, byte: Wide(byte) }
     }
 }
 
@@ -177,11 +173,7 @@ pub(crate) fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn exit(bad: &[Damage]) -> Exit {
-    if bad.is_empty() {
-        Exit::Ok
-    } else {
-        Exit::Unhealthy
-    }
+    if bad.is_empty() { Exit::Ok } else { Exit::Unhealthy }
 }
 
 fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
@@ -216,18 +208,13 @@ fn directory(path: &Path) -> Result<DirectoryReport, Failure> {
     for shard in &shards {
         let (bad_count, note_count) = (report.bad.len(), report.notes.len());
         add_shard(shard, &mut report)?;
-        shard.label(
-            &mut report.bad[bad_count..],
-            &mut report.notes[note_count..],
-        );
+        shard.label(&mut report.bad[bad_count..], &mut report.notes[note_count..]);
     }
     report.journal = report.journals[0].clone();
     report.logs.sort_by_key(|log| log.group);
     report.catalog = report.logs.extract_if(.., |log| log.group == 0).next();
     if report.in_use_by.is_some() {
-        report
-            .notes
-            .push("the node is running: writes in progress may appear incomplete".into());
+        report.notes.push("the node is running: writes in progress may appear incomplete".into());
     }
     Ok(report)
 }
@@ -239,19 +226,14 @@ fn add_shard(directory: &Directory, report: &mut DirectoryReport) -> Result<(), 
         report.notes.extend(journal.notes);
         journal.recovered
     });
-    let files = (0..)
-        .zip(directory.journal_files())
-        .map(|(slot, file)| JournalFileReport {
-            file: directory.in_node(&journal_name(slot)),
-            size: file.map(|file| Wide(file.size)),
-        });
+    let files = (0..).zip(directory.journal_files()).map(|(slot, file)| JournalFileReport {
+        file: directory.in_node(&journal_name(slot)),
+        size: file.map(|file| Wide(file.size)),
+    });
     let journal = recovered.as_ref().map(|recovered| &recovered.journal);
     let place = |lsn| {
         let place = PlaceReport::of(lsn);
-        PlaceReport {
-            file: directory.in_node(&place.file),
-            ..place
-        }
+        PlaceReport { file: directory.in_node(&place.file), ..place }
     };
     report.journals.push(JournalReport {
         files: files.collect(),
@@ -273,30 +255,17 @@ fn add_shard(directory: &Directory, report: &mut DirectoryReport) -> Result<(), 
         report.logs.push(log_report(directory, &log, is_diverged));
     }
     let unknown_files = directory.unknown_files()?;
-    report.notes.extend(
-        unknown_files
-            .iter()
-            .map(|name| format!("{name}: not a Ringwood file")),
-    );
+    report.notes.extend(unknown_files.iter().map(|name| format!("{name}: not a Ringwood file")));
     Ok(())
 }
 
 /// Segments that are missing, or whose first sector is damaged.
 fn segment_damage(log: &Log) -> Vec<Damage> {
     let file = |number| segment_file(log.group, number);
-    let damaged = log
-        .segments
-        .iter()
-        .filter(|segment| segment.header.is_none());
+    let damaged = log.segments.iter().filter(|segment| segment.header.is_none());
     let damaged = damaged.map(|segment| {
         let size = segment.size.min(SEGMENT_HEADER_SIZE as u64);
-        Damage::at(
-            file(segment.number),
-            0,
-            size,
-            "the segment header is damaged",
-        )
-        .of(&log.name)
+        Damage::at(file(segment.number), 0, size, "the segment header is damaged").of(&log.name)
     });
     let exists = |number: &u32| log.segments.iter().any(|segment| segment.number == *number);
     let missing = log.expected().into_iter().filter(|number| !exists(number));
@@ -318,10 +287,7 @@ fn node(identity: &Identity, tag: u32) -> NodeReport {
 
 fn log_report(directory: &Directory, log: &Log, diverged: bool) -> LogReport {
     let known = log.known.as_ref();
-    let voters = directory
-        .identity
-        .as_ref()
-        .map_or(&[][..], |identity| &identity.voters);
+    let voters = directory.identity.as_ref().map_or(&[][..], |identity| &identity.voters);
     let vote = known.and_then(|known| known.hard.vote).map(|id| {
         let voter = voters.iter().find(|voter| voter.id == id);
         voter.map_or_else(|| format!("{:016x}", id.0), |voter| voter.name.clone())
@@ -343,15 +309,15 @@ fn log_report(directory: &Directory, log: &Log, diverged: bool) -> LogReport {
         last_term: known.map(|known| Wide(known.last_term.0)),
         end_offset: known.map(|known| Wide(known.end_offset.0)),
         diverged,
-        checkpoint: known
-            .and_then(|known| known.checkpoint.as_ref())
-            .map(|checkpoint| CheckpointReport {
+        checkpoint: known.and_then(|known| known.checkpoint.as_ref()).map(|checkpoint| {
+            CheckpointReport {
                 index: Wide(checkpoint.index.0),
                 next_offset: Wide(checkpoint.next_offset.0),
                 segment: checkpoint.segment,
                 segment_size: Wide(checkpoint.segment_size),
                 producers: checkpoint.producers.len() as u64,
-            }),
+            }
+        }),
         segments: log.segments.iter().map(segment).collect(),
     }
 }
@@ -370,16 +336,8 @@ fn directory_page(report: &DirectoryReport) -> String {
     }
     page.extend(report.journals.iter().map(journal_line));
     page.extend(report.notes.iter().map(|note| format!("  {note}\n")));
-    let mut table = output::table(&[
-        "LOG",
-        "TERM",
-        "VOTE",
-        "LAST",
-        "END",
-        "CHECKPOINT",
-        "SEGMENTS",
-        "BYTES",
-    ]);
+    let mut table =
+        output::table(&["LOG", "TERM", "VOTE", "LAST", "END", "CHECKPOINT", "SEGMENTS", "BYTES"]);
     let has_data = |log: &&LogReport| log.term.is_some() || !log.segments.is_empty();
     let logs: Vec<_> = report.logs.iter().filter(has_data).collect();
     for equal_rows in logs.chunk_by(|one, next| log_cells(one) == log_cells(next)) {
@@ -417,15 +375,8 @@ fn log_cells(log: &LogReport) -> [String; 7] {
 }
 
 fn journal_line(journal: &JournalReport) -> String {
-    let present_count = journal
-        .files
-        .iter()
-        .filter(|file| file.size.is_some())
-        .count();
-    let mut line = format!(
-        "  journal: {present_count} of {} files",
-        journal.files.len()
-    );
+    let present_count = journal.files.iter().filter(|file| file.size.is_some()).count();
+    let mut line = format!("  journal: {present_count} of {} files", journal.files.len());
     if let (Some(Wide(life)), Some(head)) = (journal.life, &journal.head) {
         line.push_str(&format!(
             ", generation {life}, ends at lsn {} ({} at {})",

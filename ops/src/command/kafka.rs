@@ -103,9 +103,8 @@ fn parse_memory(text: &str) -> Result<usize, String> {
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
-    let count = parse_count(text)
-        .ok()
-        .filter(|count| (1..=GROUP_COUNT_MAX).contains(&usize::from(*count)));
+    let count =
+        parse_count(text).ok().filter(|count| (1..=GROUP_COUNT_MAX).contains(&usize::from(*count)));
     count.ok_or_else(|| format!("expected 1 to {GROUP_COUNT_MAX} partitions"))
 }
 
@@ -114,10 +113,8 @@ impl Flags {
         let Some(address) = self.kafka else {
             return Ok(None);
         };
-        let default = Port {
-            advertised: self.kafka_advertise.clone(),
-            ..Port::new(DEFAULT, address)
-        };
+        let default =
+            Port { advertised: self.kafka_advertise.clone(), ..Port::new(DEFAULT, address) };
         let provider = self.oauth.provider(has_tls)?;
         let mut ports = self.listeners.ports(default, has_tls, provider.is_some())?;
         Ok(Some(Plan {
@@ -131,9 +128,7 @@ impl Flags {
         let (default, others) = (&plan.ports[0], &plan.ports[1..]);
         let mut builder = Listener::bind_port(default.clone()).map_err(unbound(default.address))?;
         for port in others {
-            builder = builder
-                .add_port(port.clone())
-                .map_err(unbound(port.address))?;
+            builder = builder.add_port(port.clone()).map_err(unbound(port.address))?;
         }
         if let Some(provider) = &plan.provider {
             builder = builder.tokens(provider.verifier.clone());

@@ -82,10 +82,7 @@ impl Held {
         };
         let leases = client.leases().await.map_err(failure)?;
         leases.into_iter().find(is_meant).ok_or_else(|| {
-            let cause = format!(
-                "{} is not held by that holder or with that token",
-                self.name
-            );
+            let cause = format!("{} is not held by that holder or with that token", self.name);
             Failure::new(Exit::Refused, cause).fix("see 'ringwood lease list'")
         })
     }
@@ -103,21 +100,15 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
     let (done, result) = match args.subcommand {
-        Subcommand::Acquire {
-            name,
-            holder,
-            flags,
-            ttl,
-        } if flags.dry_run => {
+        Subcommand::Acquire { name, holder, flags, ttl } if flags.dry_run => {
             let checked = acquire(&name, 0, &holder, ttl, false).check();
             checked.map_err(|it| failure(LeaseError::Refused(it)))?;
             require(&client, Right::Append, Resource::Lease, &name).await?;
             let leases = client.leases().await.map_err(failure)?;
             return match leases.iter().find(|it| it.name == name) {
-                None => print_steps(
-                    global,
-                    &[format!("give {name} to {holder}, with a new token")],
-                ),
+                None => {
+                    print_steps(global, &[format!("give {name} to {holder}, with a new token")])
+                }
                 Some(it) if it.holder == holder => print_steps(
                     global,
                     &[format!("leave {name} with {holder}, and restart its TTL")],
@@ -129,12 +120,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 .fix("wait until it is released or expires")),
             };
         }
-        Subcommand::Acquire {
-            name, holder, ttl, ..
-        } => (
-            "acquired",
-            client.acquire_unmanaged_lease(&name, &holder, ttl).await,
-        ),
+        Subcommand::Acquire { name, holder, ttl, .. } => {
+            ("acquired", client.acquire_unmanaged_lease(&name, &holder, ttl).await)
+        }
         Subcommand::Renew(it) if it.flags.dry_run => {
             let it = it.find(&client).await?;
             return print_steps(
@@ -145,10 +133,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Renew(it) => ("renewed", client.renew_lease(&it.name, it.owner()).await),
         Subcommand::Release(it) if it.flags.dry_run => {
             let it = it.find(&client).await?;
-            let step = format!(
-                "take {} from {}, with {} waiting for it",
-                it.name, it.holder, it.waiting
-            );
+            let step =
+                format!("take {} from {}, with {} waiting for it", it.name, it.holder, it.waiting);
             return print_steps(global, &[step]);
         }
         Subcommand::Release(it) => ("released", client.release_lease(&it.name, it.owner()).await),

@@ -117,10 +117,7 @@ fn with_cluster(command: Command, verb: &str) -> Command {
         let verb = format!("{verb} {}", next.get_name());
         with_cluster(next, verb.trim_start())
     });
-    if command
-        .get_arguments()
-        .any(|it| it.get_long() == Some("cluster"))
-    {
+    if command.get_arguments().any(|it| it.get_long() == Some("cluster")) {
         return command;
     }
     let arg = Arg::new(CLUSTER).long("cluster").value_name("NAME");
@@ -202,11 +199,8 @@ fn parse_from(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli,
 pub(crate) fn command() -> Command {
     let root = with_cluster(Cli::command(), "")
         .mut_subcommand("serve", |it| it.mut_args(settings::with_optional_value));
-    let globals: Vec<Arg> = root
-        .get_arguments()
-        .filter(|arg| arg.is_global_set())
-        .cloned()
-        .collect();
+    let globals: Vec<Arg> =
+        root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
     INAPPLICABLE.iter().fold(root, |root, (verb, _)| {
         let inapplicable = inapplicable(verb);
         let hidden = globals
@@ -282,15 +276,8 @@ mod tests {
 
     #[test]
     fn a_global_flag_may_stand_before_or_after_the_verb() {
-        for line in [
-            "ringwood --endpoints h:1,h:2 status",
-            "ringwood status --endpoints h:1,h:2",
-        ] {
-            assert_eq!(
-                parsed(line).expect(line).global.endpoints,
-                ["h:1", "h:2"],
-                "{line}"
-            );
+        for line in ["ringwood --endpoints h:1,h:2 status", "ringwood status --endpoints h:1,h:2"] {
+            assert_eq!(parsed(line).expect(line).global.endpoints, ["h:1", "h:2"], "{line}");
         }
     }
 
@@ -305,10 +292,7 @@ mod tests {
             let cluster = parsed(line).expect(line).global.cluster;
             assert_eq!(cluster.as_deref(), Some("c"), "{line}");
         }
-        for line in [
-            "r init d --cluster c --node a --voters a=h:1",
-            "r recover d --cluster c",
-        ] {
+        for line in ["r init d --cluster c --node a --voters a=h:1", "r recover d --cluster c"] {
             assert_eq!(parsed(line).expect(line).global.cluster, None, "{line}");
         }
     }
@@ -317,10 +301,7 @@ mod tests {
     fn lists_may_have_spaces_and_stray_commas() {
         let typed = |line: &str| parse_from(line.split('|').map(Into::into));
         for (loose, plain) in [
-            (
-                "r|--endpoints| h:1, h:2,|status|-o|JSON",
-                "r --endpoints h:1,h:2 status -o json",
-            ),
+            ("r|--endpoints| h:1, h:2,|status|-o|JSON", "r --endpoints h:1,h:2 status -o json"),
             (
                 "r|init|d|--cluster=c|--node=a|--voters|a = h:1, b=h:2,|--logs=x, y,,",
                 "r init d --cluster=c --node=a --voters a=h:1,b=h:2 --logs x,y",

@@ -88,11 +88,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn trim(
-    Trim {
-        log,
-        before,
-        flags: Unasked { dry_run, .. },
-    }: Trim,
+    Trim { log, before, flags: Unasked { dry_run, .. } }: Trim,
     global: &Global,
 ) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
@@ -122,10 +118,7 @@ async fn trim(
         let deleted = deleted(Some(start));
         if let Ok(Ok(overview)) =
             tokio::time::timeout(global.timeout(), client.overview_with_sizes()).await
-            && let Some(view) = overview
-                .logs
-                .iter()
-                .find(|it| it.name == log && it.size.is_some())
+            && let Some(view) = overview.logs.iter().find(|it| it.name == log && it.size.is_some())
             && let Ok(extent) = Extent::of(&client, view).await
         {
             output::message(format!(
@@ -162,9 +155,6 @@ fn describe(log: &str, start: u64, end: u64, has_gaps: bool) -> String {
     match end.saturating_sub(start) {
         0 => format!("no records of {log}"),
         1 => format!("{bound}1 record of {log}, at offset {start}"),
-        count => format!(
-            "{bound}{count} records of {log}, at offsets {start} to {}",
-            end - 1
-        ),
+        count => format!("{bound}{count} records of {log}, at offsets {start} to {}", end - 1),
     }
 }

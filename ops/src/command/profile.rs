@@ -99,10 +99,7 @@ fn choose(name: Option<&str>, flags: Unasked, global: &Global) -> Result<Exit, F
     write(&path, name.unwrap_or_default()).map_err(|error| refused(&path, &error))?;
     output::message(format!("using {shown}"));
     if profile::selected().as_deref() != name {
-        output::message(format!(
-            "warning: {} overrides this; unset it",
-            profile::VARIABLE
-        ));
+        output::message(format!("warning: {} overrides this; unset it", profile::VARIABLE));
     }
     Ok(Exit::Ok)
 }
@@ -121,18 +118,11 @@ fn save(name: &str, replaces: bool, flags: Unasked, global: &Global) -> Result<E
     } else {
         table.insert("endpoints".into(), global.endpoints.clone().into());
     }
-    table.extend(
-        global
-            .cluster
-            .clone()
-            .map(|it| ("cluster".into(), it.into())),
-    );
+    table.extend(global.cluster.clone().map(|it| ("cluster".into(), it.into())));
     let tls = &global.tls;
-    for (key, file) in [
-        ("tls-cert", &tls.tls_cert),
-        ("tls-key", &tls.tls_key),
-        ("tls-ca", &tls.tls_ca),
-    ] {
+    for (key, file) in
+        [("tls-cert", &tls.tls_cert), ("tls-key", &tls.tls_key), ("tls-ca", &tls.tls_ca)]
+    {
         let Some(file) = file else { continue };
         let absolute = std::path::absolute(file).map_err(|error| refused(file, &error))?;
         let text = absolute

@@ -94,9 +94,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         )
         .fix("type it at the prompt, or pass it with --confirm"));
     }
-    planned
-        .commit()
-        .map_err(|error| refusal::of_config(&error))?;
+    planned.commit().map_err(|error| refusal::of_config(&error))?;
     let _ = output::print(&format!(
         "recovered; the earlier state is in {0}/set-aside; next: ringwood serve {0}\n",
         args.dir.display()
@@ -124,18 +122,13 @@ fn examine(
         .filter(|group| !replaced_nodes(planned, *group).is_empty())
         .collect();
     for shard in Directory::open(dir)?.shards() {
-        let recovered = shard
-            .tag()
-            .map(|tag| shard.recover(tag))
-            .transpose()
-            .map_err(|error| {
-                Failure::new(Exit::Unhealthy, error)
-                    .fix("see 'ringwood verify', or recover from another node's directory")
-            })?;
+        let recovered = shard.tag().map(|tag| shard.recover(tag)).transpose().map_err(|error| {
+            Failure::new(Exit::Unhealthy, error)
+                .fix("see 'ringwood verify', or recover from another node's directory")
+        })?;
         let logs = Log::all(&shard, recovered.as_ref())?;
         ends.extend(
-            logs.iter()
-                .filter_map(|log| Some((log.group, log.known.as_ref()?.end_offset.0))),
+            logs.iter().filter_map(|log| Some((log.group, log.known.as_ref()?.end_offset.0))),
         );
         if let Some(tag) = shard.tag().filter(|_| !replacing.is_empty()) {
             // A damaged part of the journal can belong to any log.
@@ -187,11 +180,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
         table.add_row([&shown(log), node, &lost]);
     }
     for log in &recovery.lost {
-        table.add_row([
-            &*shown(log),
-            "-",
-            "everything: no kept node has it, so it is deleted",
-        ]);
+        table.add_row([&*shown(log), "-", "everything: no kept node has it, so it is deleted"]);
     }
     format!(
         "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
@@ -203,11 +192,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
          with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n{}",
         planned.identity.cluster_name,
         recovery.revision,
-        if recovery.removed.is_empty() {
-            "nobody".into()
-        } else {
-            recovery.removed.join(", ")
-        },
+        if recovery.removed.is_empty() { "nobody".into() } else { recovery.removed.join(", ") },
         recovery.intact.len(),
         limited_logs(planned),
         output::table_text(&mut table),

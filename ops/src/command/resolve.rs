@@ -30,21 +30,16 @@ pub(crate) struct Args {
 pub(crate) async fn run(Args { log, receipt }: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_log(&client, &log).await?;
-    let resolution = client
-        .resolve(&log, receipt)
-        .await
-        .map_err(|error| match error {
-            ResolveError::Append(error) => append_failure("the outcome is still unknown", error),
-            ResolveError::Fetch(FetchError::Trimmed { first_offset }) => Failure::new(
-                Exit::Unknown,
-                format!(
-                    "the records may have been among those trimmed below offset {first_offset}"
-                ),
-            )
-            .fix("resolve a receipt before retention reaches its records"),
-            ResolveError::Fetch(error) => connect::fetch_failure(&log, receipt.position(), error),
-            error => Failure::new(Exit::Refused, error).fix("name the log that was appended to"),
-        })?;
+    let resolution = client.resolve(&log, receipt).await.map_err(|error| match error {
+        ResolveError::Append(error) => append_failure("the outcome is still unknown", error),
+        ResolveError::Fetch(FetchError::Trimmed { first_offset }) => Failure::new(
+            Exit::Unknown,
+            format!("the records may have been among those trimmed below offset {first_offset}"),
+        )
+        .fix("resolve a receipt before retention reaches its records"),
+        ResolveError::Fetch(error) => connect::fetch_failure(&log, receipt.position(), error),
+        error => Failure::new(Exit::Refused, error).fix("name the log that was appended to"),
+    })?;
     let (first, count) = match resolution {
         Resolution::Committed { offset, count } => (Some(offset), count),
         Resolution::NotCommitted => (None, 0),
@@ -58,13 +53,8 @@ pub(crate) async fn run(Args { log, receipt }: Args, global: &Global) -> Result<
             "not_committed": Wide(receipt.count() - count),
         }))?,
         Output::Table => {
-            let place = first
-                .map(|first| format!(", from offset {first}"))
-                .unwrap_or_default();
-            output::print(&format!(
-                "committed to {log}: {count} of {}{place}\n",
-                receipt.count()
-            ))?
+            let place = first.map(|first| format!(", from offset {first}")).unwrap_or_default();
+            output::print(&format!("committed to {log}: {count} of {}{place}\n", receipt.count()))?
         }
     };
     Ok(Exit::Ok)

@@ -79,11 +79,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if survey.reachable_count() == 0 {
         return Ok(Exit::Unreachable);
     }
-    Ok(if survey.nodes.iter().all(is_repaired) {
-        Exit::Ok
-    } else {
-        Exit::Unhealthy
-    })
+    Ok(if survey.nodes.iter().all(is_repaired) { Exit::Ok } else { Exit::Unhealthy })
 }
 
 /// Whether every node that accepted the request has finished a pass or become unreachable.
@@ -105,10 +101,7 @@ fn report(survey: &Survey) -> Report<'_> {
         reachable: node.reachable,
         scrub: node.scrub,
     });
-    Report {
-        schema: "ringwood.scrub/v1",
-        nodes: nodes.collect(),
-    }
+    Report { schema: "ringwood.scrub/v1", nodes: nodes.collect() }
 }
 
 fn page(survey: &Survey) -> String {

@@ -181,11 +181,8 @@ fn parse_cpus(text: &str) -> Result<CpuList, String> {
             [first, last].map(|cpu| cpu.trim().parse::<u16>().ok().map(usize::from));
         Some(first?..=last?).filter(|range| !range.is_empty())
     };
-    let ranges: Option<Vec<_>> = text
-        .split(',')
-        .filter(|item| !item.trim().is_empty())
-        .map(range)
-        .collect();
+    let ranges: Option<Vec<_>> =
+        text.split(',').filter(|item| !item.trim().is_empty()).map(range).collect();
     let ranges = ranges
         .filter(|ranges| !ranges.is_empty())
         .ok_or("expected CPU numbers such as 0-3 or 2,4; or 'none'")?;
@@ -223,11 +220,10 @@ fn retentions(
     ages: Vec<(String, Duration)>,
 ) -> Result<BTreeMap<String, Retention>, Failure> {
     let set = |limit: &mut Option<u64>, value, flag, log: &str| match limit.replace(value) {
-        Some(other) if other != value => Err(Failure::new(
-            Exit::Usage,
-            format!("{flag} has two values for {log}"),
-        )
-        .fix("name each log once")),
+        Some(other) if other != value => {
+            Err(Failure::new(Exit::Usage, format!("{flag} has two values for {log}"))
+                .fix("name each log once"))
+        }
         _ => Ok(()),
     };
     let mut retentions: BTreeMap<String, Retention> = BTreeMap::new();
@@ -245,10 +241,7 @@ fn retentions(
 }
 
 fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<NodeBuilder, Failure> {
-    let mut ring = RingOptions {
-        spin: args.spin,
-        ..RingOptions::default()
-    };
+    let mut ring = RingOptions { spin: args.spin, ..RingOptions::default() };
     ring.setup.without = args.without.clone();
     let mut builder = Node::builder(&args.dir)
         .ring(ring)
@@ -326,9 +319,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let mut starting = tokio::task::spawn_blocking(move || {
         // The node can run without those blocks, and its start reports what keeps it from running.
         if let Err(failure) = put_back::run(&dir) {
-            output::message(format!(
-                "warning: set-aside data was not examined: {failure}"
-            ));
+            output::message(format!("warning: set-aside data was not examined: {failure}"));
         }
         builder.start()
     });
@@ -340,15 +331,11 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         // Startup is safe to interrupt at any point.
         _ = stop.requested() => return Ok(Exit::Ok),
     };
-    let kafka = kafka
-        .map(|builder| kafka::start(builder, &node))
-        .transpose()?;
+    let kafka = kafka.map(|builder| kafka::start(builder, &node)).transpose()?;
     if let Some((plan, listener)) = plan.zip(kafka.as_ref()) {
         plan.follow(&node, listener);
     }
-    let http = http
-        .map(|bound| bound.start(&node, kafka.as_ref()))
-        .transpose()?;
+    let http = http.map(|bound| bound.start(&node, kafka.as_ref())).transpose()?;
     // Children of `dev` would all print the same lines.
     if args.die_with.is_none() {
         output::message(format!("storage: {}", node.storage()));
@@ -425,10 +412,7 @@ fn notify_supervisor(state: NotifyState<'_>) {
 /// Prints the known risks of the file system that holds `dir`.
 pub(super) fn warn_of_storage(dir: &Path) {
     if let Some(warning) = storage_warning(dir) {
-        output::message(format!(
-            "warning: {}\n  fix: {}",
-            warning.cause, warning.fix
-        ));
+        output::message(format!("warning: {}\n  fix: {}", warning.cause, warning.fix));
     }
 }
 
@@ -451,9 +435,7 @@ pub(super) fn is_bound_to(parent: Pid) -> Result<bool, Failure> {
 
 pub(super) fn parse_pid(text: &str) -> Result<Pid, String> {
     let number = text.parse().map_err(|_| "not a number")?;
-    Pid::from_raw(number)
-        .filter(|_| number > 0)
-        .ok_or_else(|| "not a process id".into())
+    Pid::from_raw(number).filter(|_| number > 0).ok_or_else(|| "not a process id".into())
 }
 
 #[cfg(test)]
@@ -463,9 +445,7 @@ mod tests {
     #[test]
     fn retention_is_never_shorter_than_what_was_typed() {
         let of = |list: &str| {
-            let ages = list
-                .split(',')
-                .map(|text| parse_retained_age(text).expect(text));
+            let ages = list.split(',').map(|text| parse_retained_age(text).expect(text));
             retentions(Vec::new(), ages.collect())
                 .map(|all| all["a"].seconds)
                 .map_err(|failure| failure.exit())
@@ -481,10 +461,7 @@ mod tests {
             let (first, last, single) = (seed % 7, seed % 7 + seed % 5, seed);
             let (space, end) = (" ".repeat(seed % 3), ",".repeat(seed % 2));
             let text = format!("{space}{first}{space}-{last},{space}{single}{end}");
-            assert_eq!(
-                parse_cpus(&text),
-                Ok((first..=last).chain([single]).collect())
-            );
+            assert_eq!(parse_cpus(&text), Ok((first..=last).chain([single]).collect()));
         }
         assert_eq!(parse_cpus("None"), Ok(vec![]));
         for text in ["", ",", "3-1", "-1", "a", "0-99999999999"] {

@@ -99,11 +99,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
             (Output::Table, false) => output::print(&page(&document))?,
             (Output::Table, true) => {
-                let clear = if std::io::stdout().is_terminal() {
-                    "\x1b[H\x1b[2J"
-                } else {
-                    ""
-                };
+                let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
                 let now = humantime::format_rfc3339_seconds(SystemTime::now());
                 output::print(&format!("{clear}{now}\n{}\n", page(&document)))?
             }
@@ -155,10 +151,7 @@ async fn add_gossip(survey: &mut Survey, client: &Client) {
         async move {
             let view = gossip::fetch(cluster, &address, GOSSIP_TIMEOUT, tls).await;
             let view = view.map_err(|error| error.at(&address));
-            (
-                name,
-                view.and_then(|it| it.ok_or("not supported by its release".into())),
-            )
+            (name, view.and_then(|it| it.ok_or("not supported by its release".into())))
         }
     };
     let requests: JoinSet<_> = reachable.take(ROW_COUNT_SHORT).map(ask).collect();
@@ -168,34 +161,18 @@ async fn add_gossip(survey: &mut Survey, client: &Client) {
 fn page(Document { survey, capacity }: &Document) -> String {
     let mut page = format!(
         "{}: {} of {} nodes reachable, {} of {} logs led, cluster {}\n",
-        if survey.healthy {
-            "healthy"
-        } else {
-            "unhealthy"
-        },
+        if survey.healthy { "healthy" } else { "unhealthy" },
         survey.reachable_count(),
         survey.nodes.len(),
         survey.led_count(),
         survey.logs.len(),
         survey.cluster.name,
     );
-    page.extend(
-        survey
-            .reasons
-            .iter()
-            .take(ROW_COUNT_SHORT)
-            .map(|reason| format!("  {reason}\n")),
-    );
-    page += &omitted(
-        survey.reasons.len().saturating_sub(ROW_COUNT_SHORT),
-        "problems",
-    );
+    page.extend(survey.reasons.iter().take(ROW_COUNT_SHORT).map(|reason| format!("  {reason}\n")));
+    page += &omitted(survey.reasons.len().saturating_sub(ROW_COUNT_SHORT), "problems");
     let warnings = capacity.warnings.iter().take(ROW_COUNT_SHORT);
     page.extend(warnings.map(|warning| format!("  warning: {warning}\n")));
-    page += &omitted(
-        capacity.warnings.len().saturating_sub(ROW_COUNT_SHORT),
-        "warnings",
-    );
+    page += &omitted(capacity.warnings.len().saturating_sub(ROW_COUNT_SHORT), "warnings");
     page.extend(
         survey
             .operation
@@ -205,13 +182,7 @@ fn page(Document { survey, capacity }: &Document) -> String {
     let scrubs = survey.nodes.iter().filter_map(scrub_line);
     let notes: String = (node_lines(survey))
         .chain(capacity.certificates_line())
-        .chain(
-            survey
-                .nodes
-                .iter()
-                .flat_map(backpressure_lines)
-                .take(ROW_COUNT_SHORT),
-        )
+        .chain(survey.nodes.iter().flat_map(backpressure_lines).take(ROW_COUNT_SHORT))
         .chain(scrubs.take(ROW_COUNT_SHORT))
         .chain(survey.nodes.iter().filter_map(gossip_line))
         .collect();
@@ -223,34 +194,21 @@ fn page(Document { survey, capacity }: &Document) -> String {
 }
 
 fn omitted(count: usize, what: &str) -> String {
-    if count == 0 {
-        String::new()
-    } else {
-        format!("and {count} more {what}; -o json lists all\n")
-    }
+    if count == 0 { String::new() } else { format!("and {count} more {what}; -o json lists all\n") }
 }
 
 fn node_table(survey: &Survey) -> String {
-    let heading = [
-        "NODE", "ADDRESS", "STATE", "LEADS", "FREE", "RTT", "TIMEOUT",
-    ];
+    let heading = ["NODE", "ADDRESS", "STATE", "LEADS", "FREE", "RTT", "TIMEOUT"];
     let mut rows = Vec::new();
     let mut nodes: Vec<&Node> = survey.nodes.iter().collect();
     if nodes.len() > ROW_COUNT_SHORT {
         nodes.sort_by_key(|node| {
-            (
-                node.reachable,
-                node.alarms.is_empty(),
-                node.state == Some(MemberState::Active),
-            )
+            (node.reachable, node.alarms.is_empty(), node.state == Some(MemberState::Active))
         });
         nodes.truncate(ROW_COUNT_SHORT);
     }
     for node in &nodes {
-        let leads = survey
-            .logs
-            .iter()
-            .filter(|log| log.leader.as_ref() == Some(&node.name));
+        let leads = survey.logs.iter().filter(|log| log.leader.as_ref() == Some(&node.name));
         let state = if node.reachable { "up" } else { "unreachable" };
         rows.push(vec![
             node.name.clone(),
@@ -269,9 +227,7 @@ fn node_table(survey: &Survey) -> String {
 }
 
 fn timeout_cell(node: &Node) -> String {
-    let timeout = node
-        .timeout_us
-        .map(|us| show_duration(Duration::from_micros(us)));
+    let timeout = node.timeout_us.map(|us| show_duration(Duration::from_micros(us)));
     match (timeout, node.timeout_reason) {
         (Some(timeout), Some(reason)) => format!("{timeout} by {reason}"),
         _ => "-".to_string(),
@@ -293,21 +249,12 @@ fn node_lines(survey: &Survey) -> impl Iterator<Item = String> {
         let facts = [
             ("version", node.version.clone()),
             ("gossip state", gossip.map(|it| it.to_string())),
-            (
-                "I/O backend",
-                epoll.map(|reason| format!("epoll, {reason}")),
-            ),
-            (
-                "polled mode",
-                node.polled_mode.as_ref().map(ToString::to_string),
-            ),
+            ("I/O backend", epoll.map(|reason| format!("epoll, {reason}"))),
+            ("polled mode", node.polled_mode.as_ref().map(ToString::to_string)),
         ];
         for (at, (subject, text)) in facts.into_iter().enumerate() {
             if let Some(text) = text {
-                by_text
-                    .entry((at, subject, text))
-                    .or_default()
-                    .push(&node.name);
+                by_text.entry((at, subject, text)).or_default().push(&node.name);
             }
         }
     }
@@ -366,10 +313,8 @@ pub(super) fn scrub_cell(node: &Node) -> String {
 fn log_table(survey: &Survey) -> String {
     let heading = ["LOG", "LEADER", "TERM", "COMMIT", "END", "SIZE", "REPLICAS"];
     let is_large = survey.nodes.len() > NODE_COUNT_SMALL;
-    let runs: Vec<&[Log]> = survey
-        .logs
-        .chunk_by(|one, next| log_cells(one) == log_cells(next))
-        .collect();
+    let runs: Vec<&[Log]> =
+        survey.logs.chunk_by(|one, next| log_cells(one) == log_cells(next)).collect();
     let mut rows = if runs.len() > ROW_COUNT_SHORT {
         group_runs(runs, log_cells)
     } else {
@@ -377,18 +322,10 @@ fn log_table(survey: &Survey) -> String {
     };
     let mut hidden = 0;
     if is_large && rows.len() > ROW_COUNT_SHORT {
-        let is_healthy = |log: &Log| {
-            (
-                log.leader.is_some(),
-                log.replicas.iter().all(Replica::is_active),
-            )
-        };
+        let is_healthy =
+            |log: &Log| (log.leader.is_some(), log.replicas.iter().all(Replica::is_active));
         rows.sort_by_key(|runs| is_healthy(&runs[0][0]));
-        hidden = rows
-            .drain(ROW_COUNT_SHORT..)
-            .flatten()
-            .map(<[Log]>::len)
-            .sum();
+        hidden = rows.drain(ROW_COUNT_SHORT..).flatten().map(<[Log]>::len).sum();
     }
     let row = |runs: &Vec<&[Log]>| [vec![log_names(runs)], log_cells(&runs[0][0])].concat();
     layout::table(&heading, &Vec::from_iter(rows.iter().map(row))) + &omitted(hidden, "logs")
@@ -421,41 +358,23 @@ fn log_names(runs: &[&[Log]]) -> String {
 
 /// A line for each set of logs with the same retention limits. Logs without limits have none.
 fn retention_lines(survey: &Survey) -> String {
-    let runs = survey
-        .logs
-        .chunk_by(|one, next| retention_text(one) == retention_text(next));
+    let runs = survey.logs.chunk_by(|one, next| retention_text(one) == retention_text(next));
     let line = |runs: Vec<&[Log]>| {
-        Some(format!(
-            "retention of {}: {}\n",
-            log_names(&runs),
-            retention_text(&runs[0][0])?
-        ))
+        Some(format!("retention of {}: {}\n", log_names(&runs), retention_text(&runs[0][0])?))
     };
-    let lines: String = group_runs(runs, retention_text)
-        .into_iter()
-        .filter_map(line)
-        .collect();
-    if lines.is_empty() {
-        lines
-    } else {
-        format!("\n{lines}")
-    }
+    let lines: String = group_runs(runs, retention_text).into_iter().filter_map(line).collect();
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 fn retention_text(log: &Log) -> Option<String> {
-    let known: Vec<_> = log
-        .replicas
-        .iter()
-        .filter_map(|it| Some((&it.node, it.retention?)))
-        .collect();
+    let known: Vec<_> =
+        log.replicas.iter().filter_map(|it| Some((&it.node, it.retention?))).collect();
     let (_, first) = *known.first()?;
     if known.iter().all(|(_, limits)| *limits == first) {
         return (first != Retention::default()).then(|| first.text());
     }
-    let each: Vec<_> = known
-        .iter()
-        .map(|(node, limits)| format!("{} on {node}", limits.text()))
-        .collect();
+    let each: Vec<_> =
+        known.iter().map(|(node, limits)| format!("{} on {node}", limits.text())).collect();
     Some(format!("{}; the leader's applies", each.join(", ")))
 }
 
@@ -523,24 +442,11 @@ mod tests {
             id,
             name: format!("node-{id}"),
             address: format!("host-{id}:7401"),
-            status: if id == 777 {
-                Err("timed out".into())
-            } else {
-                Ok(Default::default())
-            },
+            status: if id == 777 { Err("timed out".into()) } else { Ok(Default::default()) },
         }));
-        let page = page(&Document {
-            survey: survey(&answers),
-            capacity: Capacity::default(),
-        });
-        assert!(
-            page.lines().count() < 50 && page.lines().all(|line| line.len() <= 80),
-            "{page}"
-        );
-        assert!(
-            page.lines().nth(4).unwrap().starts_with("node-777"),
-            "{page}"
-        );
+        let page = page(&Document { survey: survey(&answers), capacity: Capacity::default() });
+        assert!(page.lines().count() < 50 && page.lines().all(|line| line.len() <= 80), "{page}");
+        assert!(page.lines().nth(4).unwrap().starts_with("node-777"), "{page}");
         assert!(
             page.contains("999 of 1000 nodes") && page.contains("and 968 more nodes"),
             "{page}"

@@ -68,11 +68,8 @@ impl Flags {
         let Some(certificate) = &self.tls_cert else {
             return Ok(builder);
         };
-        builder = builder.tls(tls::load(
-            certificate,
-            self.tls_key.as_deref(),
-            self.tls_ca.as_deref(),
-        )?);
+        builder =
+            builder.tls(tls::load(certificate, self.tls_key.as_deref(), self.tls_ca.as_deref())?);
         if gossip_key.is_none() {
             let path = certificate.with_file_name(GOSSIP_KEY_FILE);
             if !path.exists() {

@@ -29,11 +29,7 @@ pub(crate) struct Unasked {
 pub(crate) fn print_steps(global: &Global, steps: &[String]) -> Result<Exit, Failure> {
     let text = String::from_iter(steps.iter().map(|step| format!("would {step}\n")));
     let document = json!({ "schema": "ringwood.dry-run/v1", "steps": steps });
-    print(
-        global,
-        &document,
-        &(text + "dry run: nothing was changed\n"),
-    )
+    print(global, &document, &(text + "dry run: nothing was changed\n"))
 }
 
 /// The step that writes a file. It fails if the file's directory cannot be written.

@@ -95,11 +95,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Output::Json => output::print_json(&report)?,
         Output::Table => output::print(&page(&report))?,
     };
-    Ok(if report.sound {
-        Exit::Ok
-    } else {
-        Exit::Unhealthy
-    })
+    Ok(if report.sound { Exit::Ok } else { Exit::Unhealthy })
 }
 
 /// The node's identity, which is needed to check that the files belong to it.
@@ -125,31 +121,16 @@ async fn repair(args: &Args, global: &Global) -> Result<Report, Failure> {
     let writer = writer.map_err(|error| refusal::of_disk(&error))?;
     let mut donors = None;
     let (mut repaired, mut not_repaired) = (Vec::new(), Vec::new());
-    for shard in directory
-        .shards()
-        .iter()
-        .filter(|shard| shard.path.is_dir())
-    {
-        let child = shard_directory(shard.shard)
-            .map(|name| writer.child(&name))
-            .transpose();
+    for shard in directory.shards().iter().filter(|shard| shard.path.is_dir()) {
+        let child = shard_directory(shard.shard).map(|name| writer.child(&name)).transpose();
         let child = child.map_err(|error| refusal::of_disk(&error))?;
-        let (done, failed) = repair_shard(
-            shard,
-            child.as_ref().unwrap_or(&writer),
-            &mut donors,
-            args,
-            global,
-        )
-        .await?;
+        let (done, failed) =
+            repair_shard(shard, child.as_ref().unwrap_or(&writer), &mut donors, args, global)
+                .await?;
         repaired.extend(done);
         not_repaired.extend(failed);
     }
-    Ok(Report {
-        repaired,
-        not_repaired,
-        ..examine(&directory)?
-    })
+    Ok(Report { repaired, not_repaired, ..examine(&directory)? })
 }
 
 async fn repair_shard(

@@ -38,16 +38,10 @@ fn conditions_and_attributes_hold_across_a_restart() {
     assert!(fleet.feed(sequenced, "x\ny\n").contains("first 0, last 1"));
     let mut altered = fleet.command(sequenced);
     exits(&mut altered, "x\nz\n", 5, "different records");
-    refused(
-        "append a --producer 7 --epoch 1 --sequence 3",
-        "next sequence is 2",
-    );
+    refused("append a --producer 7 --epoch 1 --sequence 3", "next sequence is 2");
     refused("append a --producer 7 --sequence 2", "epoch 1");
     for end in [5001, 5003] {
-        refused(
-            &format!("append a --fence 36 --if-end {end}"),
-            "ends at offset 5002",
-        );
+        refused(&format!("append a --fence 36 --if-end {end}"), "ends at offset 5002");
     }
     fleet.fails(
         5,
@@ -70,11 +64,7 @@ fn conditions_and_attributes_hold_across_a_restart() {
         ("1h", "recent\n"),
         ("2999-01-01", ""),
     ] {
-        assert_eq!(
-            fleet.run(&format!("read timed --count 1 --since {since}")),
-            first,
-            "{since}"
-        );
+        assert_eq!(fleet.run(&format!("read timed --count 1 --since {since}")), first, "{since}");
     }
     let lines = fleet.run("read timed --count 5 -o json");
     assert!(
@@ -102,16 +92,12 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     client.fence("a", 0).await.unwrap();
     let round = async || {
         let (mut pending, mut offsets) = (Vec::new(), Vec::new());
-        for (producer, sequence) in (0..10_000)
-            .map(|producer| (producer, 0))
-            .chain((1..8).map(|sequence| (0, sequence)))
+        for (producer, sequence) in
+            (0..10_000).map(|producer| (producer, 0)).chain((1..8).map(|sequence| (0, sequence)))
         {
             pending.push(
                 client
-                    .enqueue_batch(
-                        "a",
-                        Batch::new(["x", "y"]).sequenced(producer, 0, 2 * sequence),
-                    )
+                    .enqueue_batch("a", Batch::new(["x", "y"]).sequenced(producer, 0, 2 * sequence))
                     .await,
             );
         }
@@ -135,15 +121,9 @@ async fn ten_thousand_producers_are_remembered_after_a_failover_and_a_restart() 
     assert_eq!(client.end_offset("a").await, Ok(20_154));
     assert_eq!(client.next_sequence("a", 0, 0).await, Ok(16));
     let unknown = Batch::new(["z"]).sequenced(10_000, 0, 9);
+    assert_eq!(client.append_batch("a", unknown.clone()).await, Err(AppendError::UnknownProducer));
     assert_eq!(
-        client.append_batch("a", unknown.clone()).await,
-        Err(AppendError::UnknownProducer)
-    );
-    assert_eq!(
-        client
-            .append_batch("a", unknown.start_anywhere())
-            .await
-            .map(|it| it.offset),
+        client.append_batch("a", unknown.start_anywhere()).await.map(|it| it.offset),
         Ok(20_154)
     );
 }
@@ -153,34 +133,20 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
     let mut fleet = Fleet::start(1, "--logs a,b,c --shards 1");
     let client = fleet.client().await;
     let mut set = client.fetch_set(1 << 20);
-    ["a", "b", "c", "none"]
-        .into_iter()
-        .for_each(|log| set.seek(log, 0));
-    assert_eq!(
-        set.fetch(HANG_TIMEOUT).await,
-        [("none".into(), Err(FetchError::UnknownLog))]
-    );
+    ["a", "b", "c", "none"].into_iter().for_each(|log| set.seek(log, 0));
+    assert_eq!(set.fetch(HANG_TIMEOUT).await, [("none".into(), Err(FetchError::UnknownLog))]);
     assert_eq!(set.fetch(Duration::from_millis(20)).await, []);
     for (log, offset) in [("c", 0), ("b", 0), ("c", 1)] {
         let message = Message::default().with_key(log);
         assert_eq!(
-            client
-                .with_token(2)
-                .enqueue_message(log, message.clone())
-                .await
-                .await
-                .offset(),
+            client.with_token(2).enqueue_message(log, message.clone()).await.await.offset(),
             Some(offset)
         );
         let [(name, Ok(read))] = &set.fetch(HANG_TIMEOUT).await[..] else {
             panic!("one log has records")
         };
         assert_eq!(
-            (
-                &name[..],
-                read.messages[0].offset,
-                &read.messages[0].message
-            ),
+            (&name[..], read.messages[0].offset, &read.messages[0].message),
             (log, offset, &message)
         );
         assert_eq!(
@@ -196,9 +162,7 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
         impatient.end_offset("a").await.unwrap();
         fleet.signal("n1", Signal::STOP);
         let result = impatient.append_batch("a", Batch::new(["x", "y"])).await;
-        let Err(AppendError::Unknown(Some(receipt))) = result else {
-            panic!("{result:?}")
-        };
+        let Err(AppendError::Unknown(Some(receipt))) = result else { panic!("{result:?}") };
         fleet.signal("n1", signal);
         let expected = if signal == Signal::KILL {
             fleet.kill("n1");
@@ -207,10 +171,7 @@ async fn receipts_resolve_and_one_fetch_waits_on_many_logs() {
             Resolution::NotCommitted
         } else {
             client.tail("a", 0).next_messages().await.unwrap();
-            Resolution::Committed {
-                offset: 0,
-                count: 2,
-            }
+            Resolution::Committed { offset: 0, count: 2 }
         };
         assert_eq!(client.resolve("a", receipt).await, Ok(expected));
         let resolved = fleet.json(&format!("log resolve a {receipt}"));

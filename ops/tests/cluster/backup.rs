@@ -42,21 +42,11 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
     old.run(&format!("append trimmed --count {count} --size 1MB"));
     old.run(&format!("backup create {location}"));
     let contents = |fleet: &Fleet| {
-        let logs = [
-            "plain",
-            "trimmed",
-            "emptied",
-            "empty",
-            "compacted",
-            "single",
-        ];
+        let logs = ["plain", "trimmed", "emptied", "empty", "compacted", "single"];
         // A debug build writes JSON slowly, so the large records are compared as text.
         let reads = logs.map(|log| {
-            [
-                format!("read {log} --count 52 -o json"),
-                format!("read {log}"),
-            ]
-            .map(|args| fleet.run(&args))
+            [format!("read {log} --count 52 -o json"), format!("read {log}")]
+                .map(|args| fleet.run(&args))
         });
         let settings = ["name", "retention", "compaction", "first_offset"];
         let settings = settings.map(|field| fleet.column("log list", "logs", field));
@@ -69,11 +59,7 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
 
     // The new nodes have the old names, and one has an address that the old cluster still dials.
     old.kill("n3");
-    let addresses = [
-        unused_address(),
-        unused_address(),
-        old.addresses["n3"].clone(),
-    ];
+    let addresses = [unused_address(), unused_address(), old.addresses["n3"].clone()];
     let mut new = Fleet::restore(&location, &addresses, "--shards 2");
     for name in ["n1", "n2", "n3"] {
         new.run(&format!("verify {name}"));

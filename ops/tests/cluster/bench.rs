@@ -53,14 +53,8 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     });
 
     let page = dev.run(&format!("bench --duration 1s {scan}"));
-    assert!(
-        page.contains("with readers (1, from the start) for 1 s"),
-        "{page}"
-    );
-    assert!(
-        page.contains("by 1 reader from the start, 0 errors"),
-        "{page}"
-    );
+    assert!(page.contains("with readers (1, from the start) for 1 s"), "{page}");
+    assert!(page.contains("by 1 reader from the start, 0 errors"), "{page}");
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
 
@@ -71,10 +65,7 @@ fn bench_uses_log_0_only_while_it_cannot_be_an_applications() {
     let fleet = Fleet::start(1, "--logs log-0,a");
     let uses_log_0 = |flags| fleet.json(&format!("{SHORT} {flags}"))["logs"][0] == "log-0";
     assert!(uses_log_0("") && uses_log_0("--readers 1") && uses_log_0(""));
-    fleet.feed(
-        "append log-0",
-        "an order that is as long as a record of bench\n",
-    );
+    fleet.feed("append log-0", "an order that is as long as a record of bench\n");
     assert!(!uses_log_0("") && !uses_log_0("--logs 2") && uses_log_0("--log log-0"));
     fleet.change("log delete log-0");
     fleet.run("topic create log");
@@ -106,11 +97,7 @@ fn an_interrupted_bench_prints_and_saves_a_result_that_can_be_compared() {
     fleet.fails(4, strict, "cannot be judged");
     // A shorter run can be acknowledged all at once, which counts as a stall and not as a backlog.
     let too_fast = "bench --log a --rate 100M --payload 0 --warmup 0s --duration 100ms";
-    fleet.fails(
-        4,
-        &format!("{too_fast} --fail-if-invalid"),
-        "a run is invalid",
-    );
+    fleet.fails(4, &format!("{too_fast} --fail-if-invalid"), "a run is invalid");
 }
 
 #[test]
@@ -152,10 +139,7 @@ fn bench_counts_leader_changes_over_the_kafka_protocol() {
     }
     fleet.await_leaders("n2 leads", |leaders| leaders == ["n2"]);
     kill_process(pid_of(&bench), Signal::INT).unwrap();
-    assert_eq!(
-        json(&bench.wait_with_output().unwrap())["leader_changes"],
-        1
-    );
+    assert_eq!(json(&bench.wait_with_output().unwrap())["leader_changes"], 1);
 }
 
 fn failover(args: &str) -> Command {
@@ -297,9 +281,7 @@ fn nodes_in(base: &Path) -> Vec<Pid> {
     let mut homes = base.read_dir().unwrap();
     let home = homes.next().unwrap().unwrap();
     let entries = home.path().read_dir().unwrap();
-    let nodes = entries
-        .map(|it| it.unwrap().path())
-        .filter(|it| it.is_dir());
+    let nodes = entries.map(|it| it.unwrap().path()).filter(|it| it.is_dir());
     let number = |node: std::path::PathBuf| {
         let lock = node.join("lock");
         let number = std::fs::read_to_string(lock).unwrap();
@@ -326,10 +308,7 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
     let report = json(&dev.fails(4, check, ""));
     let findings = report["findings"].as_array().unwrap();
     let last = findings.last().unwrap();
-    assert_eq!(
-        (&last["check"], &last["state"]),
-        (&"end_to_end".into(), &"bad".into())
-    );
+    assert_eq!((&last["check"], &last["state"]), (&"end_to_end".into(), &"bad".into()));
     assert_eq!(report["run"]["acked"], 2_000);
     dev.await_offsets(0, "2000", "2000");
 
@@ -352,11 +331,7 @@ fn a_debug_build_warns_in_the_server_log_and_after_each_measurement() {
     let mut fleet = Fleet::init(1, "--logs a --shards 1");
     serve(&mut fleet, "n1", "");
     fleet.await_health();
-    let commands = [
-        "bench reads --log a --count 100",
-        "check perf",
-        "doctor --dir new",
-    ];
+    let commands = ["bench reads --log a --count 100", "check perf", "doctor --dir new"];
     let messages = commands.map(|args| stderr(&fleet.output(args)));
     let log = log_of(&fleet, "n1");
     for text in messages.iter().chain([&log]) {

@@ -30,12 +30,7 @@ fn a_log_with_the_longest_name_works_with_every_command() {
     fleet.run(&format!("log trim {name} --before 1"));
     fleet.run(&format!("log alter {name} --retain-for 7d"));
     fleet.run(&format!("user grant alice read --logs {name}"));
-    for args in [
-        "status -o json",
-        "log list",
-        "user list",
-        &format!("log describe {name}"),
-    ] {
+    for args in ["status -o json", "log list", "user list", &format!("log describe {name}")] {
         assert!(fleet.run(args).contains(&name), "{args}");
     }
     fleet.join("n2", "");
@@ -68,13 +63,8 @@ fn a_0_1_1_cluster_gets_long_names_and_settings_by_upgrading() {
         fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
     }
     let client = runtime.block_on(fleet.client());
-    let leases = runtime
-        .block_on(client.leases_with_prefix("kafka/"))
-        .unwrap();
-    assert_eq!(
-        Vec::from_iter(leases.into_iter().map(|it| it.name)),
-        ["kafka/a"]
-    );
+    let leases = runtime.block_on(client.leases_with_prefix("kafka/")).unwrap();
+    assert_eq!(Vec::from_iter(leases.into_iter().map(|it| it.name)), ["kafka/a"]);
 
     stop(&mut fleet, "n1");
     fleet.serve("n1", "");
@@ -112,36 +102,21 @@ fn the_listener_gets_its_leases_when_the_table_is_full() {
     files.iter().for_each(|it| fs::write(it, &state).unwrap());
 
     fleet.serve("n1", &format!("--kafka {}", unused_address()));
-    fleet.fails(
-        5,
-        "lease acquire more --holder h --ttl 1h --timeout 60s",
-        "limit of 100000",
-    );
+    fleet.fails(5, "lease acquire more --holder h --ttl 1h --timeout 60s", "limit of 100000");
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(fleet.client());
-    eventually(
-        "the listener has its address and the coordinator's role",
-        || {
-            let leases = runtime.block_on(client.leases_with_prefix("kafka/"));
-            leases.is_ok_and(|leases| leases.len() == 2)
-        },
-    );
+    eventually("the listener has its address and the coordinator's role", || {
+        let leases = runtime.block_on(client.leases_with_prefix("kafka/"));
+        leases.is_ok_and(|leases| leases.len() == 2)
+    });
 }
 
 #[test]
 fn users_leave_connections_for_the_nodes_own_clients() {
     let mut fleet = secure_fleet(1, "--logs a", "");
     // Half of the descriptors are for clients.
-    let limit = Rlimit {
-        current: Some(128),
-        maximum: Some(128),
-    };
-    prlimit(
-        Some(pid_of(&fleet.running["n1"].0)),
-        Resource::Nofile,
-        limit,
-    )
-    .unwrap();
+    let limit = Rlimit { current: Some(128), maximum: Some(128) };
+    prlimit(Some(pid_of(&fleet.running["n1"].0)), Resource::Nofile, limit).unwrap();
     let runtime = Runtime::new().unwrap();
     let user = fleet.builder().request_timeout(Duration::from_secs(1));
     let mut clients = Vec::new();
@@ -161,25 +136,17 @@ fn a_log_with_a_granularity_serves_and_stores_little_more_than_its_size_limit() 
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(fleet.client());
     let options = LogOptions::default().retain_size(Some(1_000_000));
-    runtime
-        .block_on(client.create_logs(["coarse"], options))
-        .unwrap();
+    runtime.block_on(client.create_logs(["coarse"], options)).unwrap();
     let options = options.segment_size(Some(1 << 20));
-    runtime
-        .block_on(client.create_logs(["fine"], options))
-        .unwrap();
+    runtime.block_on(client.create_logs(["fine"], options)).unwrap();
     let first_offset = |log| number(&fleet.json(&format!("log describe {log}"))["first_offset"]);
     for log in ["coarse", "fine"] {
         fleet.run(&format!("append {log} --count 300 --size 100000"));
     }
-    fleet.await_status("at most 2 MB are served", |it| {
-        it.logs["fine"].first_offset >= 280
-    });
+    fleet.await_status("at most 2 MB are served", |it| it.logs["fine"].first_offset >= 280);
     let files = fleet.dir(&format!("n1/log-{}", client.log_id("fine").unwrap()));
     eventually("at most 4 MB are stored", || {
-        let sizes = fs::read_dir(&files)
-            .unwrap()
-            .filter_map(|it| it.ok()?.metadata().ok());
+        let sizes = fs::read_dir(&files).unwrap().filter_map(|it| it.ok()?.metadata().ok());
         sizes.map(|it| it.len()).sum::<u64>() <= 4_000_000
     });
     assert!(first_offset("fine") <= 290);

@@ -39,10 +39,7 @@ fn pause(process: Pid) {
 /// Starts the nodes, and returns the positions of the leader and the follower.
 fn start(fleet: &mut Fleet, args: impl Fn(usize) -> String) -> [usize; 2] {
     for (at, name) in NAMES.into_iter().enumerate() {
-        fleet.serve(
-            name,
-            &format!("--election-timeout-min 3s --no-balance {}", args(at)),
-        );
+        fleet.serve(name, &format!("--election-timeout-min 3s --no-balance {}", args(at)));
     }
     fleet.await_health();
     let leader = usize::from(fleet.json("log describe a")["leader"] == "n2");
@@ -56,17 +53,12 @@ fn a_starved_process_is_named_and_the_metrics_count_every_slow_append() {
     let [leader, follower] = start(&mut fleet, |at| format!("--http {}", http[at]));
     for (part, node) in [("follower_turn", follower), ("leader_turn", leader)] {
         let process = pid_of(&fleet.running[NAMES[node]].0);
-        await_verdict(&fleet, &format!("{part} ({})", NAMES[node]), |_| {
-            pause(process)
-        });
+        await_verdict(&fleet, &format!("{part} ({})", NAMES[node]), |_| pause(process));
     }
     // A node was paused for half of the time, and two thirds of a pause's appends wait for over 100 ms.
     let metrics = scrape(&http[leader]);
     let fast = metrics[r#"append_duration_seconds_bucket{le="0.1"}"#];
-    assert!(
-        fast < 0.9 * metrics["append_duration_seconds_count"],
-        "{fast}"
-    );
+    assert!(fast < 0.9 * metrics["append_duration_seconds_count"], "{fast}");
     assert!(metrics["append_slow_seconds_total"] > 0.2);
     await_verdict(&fleet, "client_late", pause);
 }
@@ -93,16 +85,9 @@ fn a_stalling_disk_is_named() {
 #[test]
 fn a_slow_link_is_named() {
     let mut fleet = Fleet::init(2, "--logs a --shards 1");
-    let relays = Relays::start(
-        &Vec::from_iter(fleet.addresses.values().cloned()),
-        PAUSE / 2,
-    )
-    .unwrap();
+    let relays =
+        Relays::start(&Vec::from_iter(fleet.addresses.values().cloned()), PAUSE / 2).unwrap();
     let dial = |at: usize| format!("--dial {}={}", NAMES[1 - at], relays.address(at, 1 - at));
     let [_, follower] = start(&mut fleet, dial);
-    await_verdict(
-        &fleet,
-        &format!("peer_and_wire ({})", NAMES[follower]),
-        |_| {},
-    );
+    await_verdict(&fleet, &format!("peer_and_wire ({})", NAMES[follower]), |_| {});
 }

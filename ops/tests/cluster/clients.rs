@@ -138,10 +138,7 @@ fn tail_survives_a_restart_and_fails_on_a_restore_that_has_grown_past_it() {
     kill_process(pid_of(&tail.0), Signal::CONT).unwrap();
     assert_eq!(lines.lines().next().transpose().unwrap(), None);
     let errors = std::io::read_to_string(tail.0.stderr.take().unwrap()).unwrap();
-    assert!(
-        errors.contains("gone backwards: records before offset 2"),
-        "{errors}"
-    );
+    assert!(errors.contains("gone backwards: records before offset 2"), "{errors}");
     assert_eq!(tail.0.wait().unwrap().code(), Some(5));
 }
 

@@ -11,9 +11,7 @@ pub(crate) const TIERED: &str = "--tier --local-retain-for 0s";
 
 pub(crate) fn lead(fleet: &Fleet, logs: &[&str]) {
     for log in logs {
-        eventually("n3 leads", || {
-            fleet.succeeds(&format!("leader transfer {log} n3 --yes"))
-        });
+        eventually("n3 leads", || fleet.succeeds(&format!("leader transfer {log} n3 --yes")));
     }
 }
 
@@ -26,15 +24,10 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
 fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = fleet.dir("clocks.so");
     let flags = ["-shared", "-fPIC", "-xc", "-", "-o"];
-    succeed(
-        Command::new("cc").args(flags).arg(&library),
-        include_str!("clocks.c"),
-    );
+    succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
     skip_journal_fill(&fleet.dir(name));
     let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));
-    fleet
-        .running
-        .insert(name.into(), start(serve.env("LD_PRELOAD", library)));
+    fleet.running.insert(name.into(), start(serve.env("LD_PRELOAD", library)));
     fleet.await_health();
 }
 
@@ -70,14 +63,9 @@ fn a_joining_node_whose_clock_is_behind_uses_the_date_of_the_members() {
     fleet.register("n3", "");
     std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
     serve_with_own_clock(&mut fleet, "n3", "");
-    let (day_ago, at_n3) = (
-        ringwood_net::clock::date().0 - 86_400,
-        &fleet.addresses["n3"],
-    );
+    let (day_ago, at_n3) = (ringwood_net::clock::date().0 - 86_400, &fleet.addresses["n3"]);
     let change = |count: u64| {
-        fleet.change(&format!(
-            "cluster set --heal-after {count}h --endpoints {at_n3}"
-        ));
+        fleet.change(&format!("cluster set --heal-after {count}h --endpoints {at_n3}"));
     };
     change(1);
     fleet.await_overview("its latest entry has the members' date", |it| {
@@ -104,11 +92,8 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     let set_back = |days| std::fs::write(fleet.dir("days-behind"), vec![0; days]).unwrap();
     set_back(60);
     fleet.await_alarm("60 days behind");
-    let keyed = [
-        r#"{"key":"a","text":"1"}"#,
-        r#"{"key":"a","null":true}"#,
-        r#"{"key":"b","text":"2"}"#,
-    ];
+    let keyed =
+        [r#"{"key":"a","text":"1"}"#, r#"{"key":"a","null":true}"#, r#"{"key":"b","text":"2"}"#];
     fleet.feed("append keyed --input json", &keyed.join("\n"));
     fleet.feed("append tiered", "1\n");
     fleet.feed("append plain", "1\n");
@@ -116,9 +101,7 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
         let output = feed(&mut fleet.command(args), b"");
         assert!(String::from_utf8_lossy(&output.stdout).contains("60 days behind"));
     }
-    eventually("the metric shows it", || {
-        scrape(&http)["clock_offset_seconds"] < -59.0 * 86_400.0
-    });
+    eventually("the metric shows it", || scrape(&http)["clock_offset_seconds"] < -59.0 * 86_400.0);
     fleet.await_eviction("tiered");
     fleet.await_read("keyed", "it is compacted", |it| it.len() == 2);
     // The jump starts a segment, which dates the first record.

@@ -138,10 +138,7 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     }
     assert_eq!(fleet.members("replicas"), [2]);
     assert!(fleet.run("log list").contains("compacted"));
-    assert_eq!(
-        fleet.json("log describe c")["compaction"]["max_lag_ms"],
-        "1"
-    );
+    assert_eq!(fleet.json("log describe c")["compaction"]["max_lag_ms"], "1");
 
     // Kept records outlast the setting, and can be trimmed.
     fleet.run("log alter c --compact=off --yes");
@@ -151,9 +148,7 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     assert_eq!(fetch(3).await, Err(FetchError::Trimmed { first_offset: 4 }));
     assert_eq!(fleet.json("log describe c")["first_offset"], "4");
     fleet.run("log alter c --retain-for 1s --yes");
-    eventually("all records expire", || {
-        fleet.json("log describe c")["first_offset"] == "8"
-    });
+    eventually("all records expire", || fleet.json("log describe c")["first_offset"] == "8");
     assert!(offsets(&fleet, "").is_empty());
 
     fleet.run("log delete c --yes");
@@ -167,11 +162,7 @@ fn space_returns_and_no_deleted_key_does_after_an_absence_and_a_replacement() {
     let (mut fleet, mut table) = (Fleet::start(3, "--logs a"), Table::new());
     fleet.run("log create c --compact --min-compaction-lag 1h --timeout 60s");
     let value = "v".repeat(4000);
-    write(
-        &fleet,
-        &mut table,
-        (0..6000).map(|it| (it % 300, Some(&*value))),
-    );
+    write(&fleet, &mut table, (0..6000).map(|it| (it % 300, Some(&*value))));
     let size = |fleet: &Fleet, node: &str| segment_size(&fleet.dir(node));
     eventually("segments are written", || size(&fleet, "n3") > 20 << 20);
     fleet.run(&format!(
@@ -234,11 +225,7 @@ fn cleaned_records_outlast_a_recovery_that_finds_a_trim_without_its_manifest() {
     fleet.run("lease acquire kafka/backup --holder h --ttl 1h");
     write(&fleet, &mut table, (3..5).map(|it| (it, Some("new"))));
     let mut wire = Wire::greet(&fleet.addresses["n1"]);
-    wire.send(&TrimRequest {
-        request: 1,
-        before: 4,
-        group: 1,
-    });
+    wire.send(&TrimRequest { request: 1, before: 4, group: 1 });
     await_run(&fleet);
     fleet.kill("n1");
     fleet.run("recover n1 --yes");
@@ -266,16 +253,9 @@ fn a_size_limit_counts_stored_bytes_and_a_restore_restarts_the_ages() {
     fleet.run(&format!("backup create {backup}"));
     eventually("the first records expire", || first_offset(&fleet) != "0");
 
-    let (mut restored, began) = (
-        Fleet::restore(&backup, &[unused_address()], ""),
-        Instant::now(),
-    );
+    let (mut restored, began) = (Fleet::restore(&backup, &[unused_address()], ""), Instant::now());
     restored.serve("n1", "");
-    write(
-        &restored,
-        &mut table,
-        [(0, Some("new")), (1, Some("new"))].into_iter(),
-    );
+    write(&restored, &mut table, [(0, Some("new")), (1, Some("new"))].into_iter());
     await_run(&restored);
     assert!(first_offset(&restored) == "0" || began.elapsed().as_secs() >= 12);
 }
@@ -298,14 +278,8 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     let (mut rng, mut table) = (fastrand::Rng::with_seed(1), Table::new());
     let mut noise = |size| String::from_iter((0..size).map(|_| rng.char('!'..='~')));
     let values = Vec::from_iter((0..140).map(|key| noise(if key < 40 { 500_000 } else { 10 })));
-    write(
-        fleet,
-        &mut table,
-        (0..).zip(values.iter().map(|it| Some(&**it))),
-    );
-    eventually("segments are written", || {
-        segment_size(&fleet.dir("n1")) > 15 << 20
-    });
+    write(fleet, &mut table, (0..).zip(values.iter().map(|it| Some(&**it))));
+    eventually("segments are written", || segment_size(&fleet.dir("n1")) > 15 << 20);
     let filling = File::options().write(true).open(disks[0].fill()).unwrap();
     (filling.set_len(filling.metadata().unwrap().len() - (24 << 20))).unwrap();
     let before = fleet.json("log describe c")["size_bytes"].clone();
@@ -319,8 +293,6 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     filling.set_len(0).unwrap();
     drop(filling);
     await_run(fleet);
-    eventually("they show its end", || {
-        metric("failing_logs") + metric("backlog_records") == 0.0
-    });
+    eventually("they show its end", || metric("failing_logs") + metric("backlog_records") == 0.0);
     await_cleaned(fleet, &table);
 }

@@ -20,23 +20,13 @@ fn an_empty_container_joins_with_tls_and_then_does_not_start_without() {
     let pod = |name: &str, secret: &str, flags: &str| {
         let mut pod = command("sh", "");
         pod.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/entrypoint"));
-        pod.arg("serve")
-            .args(flags.split_whitespace())
-            .current_dir(fleet.dir(""));
+        pod.arg("serve").args(flags.split_whitespace()).current_dir(fleet.dir(""));
         pod.env("PATH", format!("{}:/usr/bin:/bin", fleet.dir("").display()));
-        let cluster = fleet.json("cluster show")["name"]
-            .as_str()
-            .unwrap()
-            .to_owned();
+        let cluster = fleet.json("cluster show")["name"].as_str().unwrap().to_owned();
         let voters = format!("n1={}", fleet.addresses["n1"]);
         let values = [&cluster, &voters, name, name, &unused_address(), secret];
         let names = ["CLUSTER", "VOTERS", "NODE", "DIR", "ADDRESS", "TLS_DIR"];
-        pod.envs(
-            names
-                .map(|it| format!("RINGWOOD_{it}"))
-                .into_iter()
-                .zip(values),
-        );
+        pod.envs(names.map(|it| format!("RINGWOOD_{it}")).into_iter().zip(values));
         pod
     };
     let refusal = |name, secret| stderr(&feed(&mut pod(name, secret, ""), b""));
@@ -45,19 +35,12 @@ fn an_empty_container_joins_with_tls_and_then_does_not_start_without() {
         fleet.run(&format!("cert issue --node {name} --host 127.0.0.1"));
     }
     assert_eq!(succeed(&mut pod("p1", "certs", ""), ""), "certs/p1.crt\n");
-    fs::write(
-        fleet.dir("certs/p2.toml"),
-        "tls_cert = 'p2.crt' # its own\n",
-    )
-    .unwrap();
+    fs::write(fleet.dir("certs/p2.toml"), "tls_cert = 'p2.crt' # its own\n").unwrap();
     succeed(&mut pod("p2", "none", "--config certs/p2.toml"), "");
     assert_eq!(fleet.members("name").len(), 3);
 
     assert!(refusal("p1", "none").contains("has required TLS"));
     fs::write(fleet.dir("certs/mode"), "allow\n").unwrap();
-    assert_eq!(
-        succeed(&mut pod("p1", "certs", ""), ""),
-        "certs/p1.crt allow\n"
-    );
+    assert_eq!(succeed(&mut pod("p1", "certs", ""), ""), "certs/p1.crt allow\n");
     assert_eq!(succeed(&mut pod("p1", "none", ""), ""), "\n");
 }

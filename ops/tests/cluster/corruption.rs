@@ -59,9 +59,7 @@ fn read_and_scrub(home: &Path, expected: &[u8]) {
     assert!(dev.output("read log-0").stdout == expected);
     dev.await_status(0);
     // A scrub can finish while its repairs are still running, so repeat it.
-    eventually("a scrub leaves no damage", || {
-        dev.output("scrub --wait").status.success()
-    });
+    eventually("a scrub leaves no damage", || dev.output("scrub --wait").status.success());
     dev.await_status(0);
     assert!(dev.output("read log-0").stdout == expected);
     await_segments(home, expected);
@@ -102,10 +100,7 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
         flip(&bad.join("journal.persist"), 4096 * (round as u64 % 2) + 30);
         flip(&bad.join("pins"), 4096 * (round as u64 / 2) + 40);
         let identity = fs::read_to_string(bad.join("node.toml")).unwrap();
-        for (name, field) in [
-            ("node.toml", "incarnation"),
-            ("node.toml.copy", "cluster_id"),
-        ] {
+        for (name, field) in [("node.toml", "incarnation"), ("node.toml.copy", "cluster_id")] {
             let at = identity.find(field).unwrap() + 18;
             flip(&bad.join(name), at as u64);
         }

@@ -16,9 +16,7 @@ fn thousand_lines() -> Vec<u8> {
     for number in 0..999u32 {
         lines.extend_from_slice(format!("line {number} ").as_bytes());
         lines.extend(
-            (0..number % 300)
-                .map(|i| (i * 7 + number) as u8)
-                .filter(|byte| *byte != b'\n'),
+            (0..number % 300).map(|i| (i * 7 + number) as u8).filter(|byte| *byte != b'\n'),
         );
         lines.push(b'\n');
     }
@@ -39,14 +37,8 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
     assert!(appended.status.success(), "{appended:?}");
     let summary = json(&appended);
     assert_eq!(summary["schema"], "ringwood.append/v1");
-    assert_eq!(
-        (&summary["first"], &summary["last"]),
-        (&"0".into(), &"999".into())
-    );
-    assert_eq!(
-        (&summary["count"], &summary["unknown"]),
-        (&"1000".into(), &"0".into())
-    );
+    assert_eq!((&summary["first"], &summary["last"]), (&"0".into(), &"999".into()));
+    assert_eq!((&summary["count"], &summary["unknown"]), (&"1000".into(), &"0".into()));
     assert_eq!(dev.output("read log-3").stdout, expected);
 
     // Kill only the parent. Its children must not outlive it.
@@ -58,10 +50,7 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
     // Reopen the same directories in one process, on other ports.
     let dev = Dev::start(dir.path(), &[]);
     assert!(dev.nodes.is_empty());
-    assert_eq!(
-        dev.output("read log-3 --from 0 --count 1000").stdout,
-        expected
-    );
+    assert_eq!(dev.output("read log-3 --from 0 --count 1000").stdout, expected);
     let one = dev.output("read log-3 --from 999 --raw");
     assert_eq!(one.stdout, b"\xff the last one has no newline");
     assert_eq!(dev.end(Signal::INT), Some(0));
@@ -75,14 +64,9 @@ fn status_follows_nodes_that_are_killed_and_restarted() {
     assert_eq!(healthy["schema"], "ringwood.status/v1");
     assert_eq!(healthy["nodes"].as_array().unwrap().len(), 3);
     assert_eq!(healthy["logs"].as_array().unwrap().len(), 16);
-    assert!(
-        healthy["logs"][0]["commit"].is_string(),
-        "64-bit numbers are strings"
-    );
+    assert!(healthy["logs"][0]["commit"].is_string(), "64-bit numbers are strings");
 
-    let [first, second, _] = &dev.nodes[..] else {
-        panic!("three nodes")
-    };
+    let [first, second, _] = &dev.nodes[..] else { panic!("three nodes") };
     kill_process(first.2, Signal::KILL).unwrap();
     await_death(first.2);
     dev.run("append log-0 --count 100 --size 64");
@@ -163,10 +147,7 @@ fn bad_input_gets_an_error_and_the_node_keeps_serving() {
     drop(read.stdout.take());
     let left = read.wait_with_output().unwrap();
     assert_eq!((left.status.code(), &left.stderr[..]), (Some(0), &b""[..]));
-    let full = std::fs::File::options()
-        .write(true)
-        .open("/dev/full")
-        .unwrap();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let full = dev.command("read log-1").stdout(full).output();
     assert_eq!(full.unwrap().status.code(), Some(1));
 

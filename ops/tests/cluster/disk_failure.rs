@@ -27,10 +27,7 @@ fn a_disk_failure_stops_the_node_with_code_1_and_names_the_file() {
     let errors = log_of(&fleet, "n1");
     assert_eq!(code, Some(1), "{errors}");
     let last = errors.lines().last().unwrap();
-    assert!(
-        last.starts_with("error: a write to ") && last.contains("/journal"),
-        "{errors}"
-    );
+    assert!(last.starts_with("error: a write to ") && last.contains("/journal"), "{errors}");
     assert!(last.contains("the node stops"), "{errors}");
 }
 

@@ -48,9 +48,7 @@ fn a_slow_upload_is_sent_once() {
     let fleet = Fleet::start(1, "--logs a --shards 1");
     let (target, carried) = (fleet.addresses["n1"].clone(), Arc::new(AtomicUsize::new(0)));
     let slow = proxy(move || target.clone(), slow_link(&carried));
-    fleet.run(&format!(
-        "append a --count 1 --size 800000 --endpoints {slow}"
-    ));
+    fleet.run(&format!("append a --count 1 --size 800000 --endpoints {slow}"));
     assert!((800_000..900_000).contains(&carried.load(Ordering::Relaxed)));
 }
 
@@ -60,10 +58,7 @@ fn a_slow_link_carries_each_record_once() {
     fleet.run("append a --count 1 --size 800000");
     let (target, carried) = (fleet.addresses["n1"].clone(), Arc::new(AtomicUsize::new(0)));
     let slow = proxy_replies(target, slow_link(&carried));
-    assert_eq!(
-        fleet.run(&format!("read a --endpoints {slow}")).len(),
-        800_001
-    );
+    assert_eq!(fleet.run(&format!("read a --endpoints {slow}")).len(), 800_001);
     assert!((800_000..900_000).contains(&carried.load(Ordering::Relaxed)));
 }
 
@@ -187,11 +182,7 @@ fn every_command_works_across_continents() {
         start(&mut fleet, at, &kafka);
     }
     // A log has no leader for a few round trips while it is being balanced.
-    assert!(
-        (0..60).any(|_| fleet.succeeds("status")),
-        "{:?}",
-        fleet.output("status")
-    );
+    assert!((0..60).any(|_| fleet.succeeds("status")), "{:?}", fleet.output("status"));
     let mut failures = Vec::new();
     for line in COMMANDS.split("; ") {
         let began = Instant::now();
@@ -232,9 +223,7 @@ fn every_command_works_across_continents() {
             "lease observe x" => {
                 let observer = fleet.command(&line).stdout(Stdio::piped()).spawn();
                 let mut observer = observer.unwrap();
-                let first = BufReader::new(observer.stdout.take().unwrap())
-                    .lines()
-                    .next();
+                let first = BufReader::new(observer.stdout.take().unwrap()).lines().next();
                 observer.kill().unwrap();
                 observer.wait().unwrap();
                 assert!(first.unwrap().unwrap().contains("me"));

@@ -35,9 +35,7 @@ fn unpin(home: &Path, node: &str, peer: &str) {
 
 /// The state of a node's replica of log-0.
 fn state(status: &Value, node: usize) -> &str {
-    status["logs"][0]["replicas"][node]["state"]
-        .as_str()
-        .unwrap_or("?")
+    status["logs"][0]["replicas"][node]["state"].as_str().unwrap_or("?")
 }
 
 fn alarms(status: &Value, node: usize) -> String {
@@ -67,9 +65,7 @@ fn await_complete(dev: &Dev, count: usize) -> Value {
             };
             replicas.len() == 3
                 && replicas[..count].iter().all(is_caught_up)
-                && replicas[count..]
-                    .iter()
-                    .all(|replica| replica["state"] == "absent")
+                && replicas[count..].iter().all(|replica| replica["state"] == "absent")
         };
         logs.iter().all(is_complete)
     })
@@ -81,9 +77,7 @@ fn a_diverged_replica_stops_and_the_others_continue() {
     let (home, kept) = (home.path(), kept.path());
     append_and_kill(home, 10);
     succeed(
-        command("cp", "-a --sparse=always node-1 node-2 node-3")
-            .arg(kept)
-            .current_dir(home),
+        command("cp", "-a --sparse=always node-1 node-2 node-3").arg(kept).current_dir(home),
         "",
     );
     let fork_terms = append_and_kill(home, 2_000);
@@ -97,11 +91,7 @@ fn a_diverged_replica_stops_and_the_others_continue() {
     // Continue until every term exceeds the fork's, so that the forked node can never lead.
     let mut terms = append_and_kill(home, 2_300);
     let mut count = 2_310;
-    while terms
-        .iter()
-        .zip(&fork_terms)
-        .any(|(term, forked)| term <= forked)
-    {
+    while terms.iter().zip(&fork_terms).any(|(term, forked)| term <= forked) {
         terms = append_and_kill(home, 100);
         count += 100;
     }
@@ -109,12 +99,9 @@ fn a_diverged_replica_stops_and_the_others_continue() {
     // The nodes would refuse the forked directory, so the operator makes them forget each other.
     fs::remove_dir_all(home.join("node-3")).unwrap();
     fs::rename(&fork, home.join("node-3")).unwrap();
-    for (node, peer) in [
-        ("node-1", "node-3"),
-        ("node-2", "node-3"),
-        ("node-3", "node-1"),
-        ("node-3", "node-2"),
-    ] {
+    for (node, peer) in
+        [("node-1", "node-3"), ("node-2", "node-3"), ("node-3", "node-1"), ("node-3", "node-2")]
+    {
         unpin(home, node, peer);
     }
     let dev = Dev::start(home, &[]);

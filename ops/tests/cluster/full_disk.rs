@@ -35,10 +35,7 @@ fn append(log: &str, mebibytes: u64) -> String {
 }
 
 fn alarm_count(fleet: &Fleet, text: &str) -> usize {
-    fleet.json("status")["nodes"]
-        .to_string()
-        .matches(text)
-        .count()
+    fleet.json("status")["nodes"].to_string().matches(text).count()
 }
 
 fn await_removal(fleet: &Fleet, path: &str) {
@@ -74,9 +71,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
 
     disks[0].fill();
     fleet.run(&append("a", 100));
-    fleet.await_leaders("n1 leads nothing", |all| {
-        all.iter().all(|it| ["n2", "n3"].contains(it))
-    });
+    fleet.await_leaders("n1 leads nothing", |all| all.iter().all(|it| ["n2", "n3"].contains(it)));
 
     disks.iter().for_each(|disk| drop(disk.fill()));
     // Appends stop once two journals are full, so the third may never fill.
@@ -150,11 +145,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
         line
     };
     let lines = Vec::from_iter((0..96).flat_map(line));
-    assert!(
-        feed(&mut fleet.command("append c"), &lines)
-            .status
-            .success()
-    );
+    assert!(feed(&mut fleet.command("append c"), &lines).status.success());
     let kept = "log-3/segment-00000000";
     eventually("it is cleaned", || fleet.dir("n1").join(kept).exists());
     await_removal(fleet, "log-2/segment-00000000");
@@ -166,10 +157,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
     });
     assert!(fleet.output("read c").stdout == lines);
     fleet.run("backup create copy");
-    assert_eq!(
-        fleet.run("log trim c --before 96 --timeout 2s"),
-        "c begins at 96\n"
-    );
+    assert_eq!(fleet.run("log trim c --before 96 --timeout 2s"), "c begins at 96\n");
     await_removal(fleet, kept);
     assert_eq!(fleet.run("read c"), "");
 }

@@ -16,19 +16,13 @@ use crate::compat;
 
 fn states(view: &Value) -> String {
     let members = view["members"].as_array().unwrap().iter();
-    members
-        .map(|it| it["state"].as_str().unwrap())
-        .collect::<Vec<_>>()
-        .join(" ")
+    members.map(|it| it["state"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
 fn await_json(nodes: &Nodes, verb: &str, condition: impl Fn(&Value) -> bool) {
     eventually(&format!("'{verb}' meets the condition"), || {
-        let output = feed(
-            &mut nodes.client(current(), &format!("{verb} -o json")),
-            b"",
-        );
+        let output = feed(&mut nodes.client(current(), &format!("{verb} -o json")), b"");
         !output.stdout.is_empty() && condition(&json(&output))
     });
 }
@@ -78,19 +72,14 @@ fn a_crash_a_restart_and_a_stop_are_reported_to_the_cli_and_to_an_embedder() {
     await_third(MemberState::Alive);
     drop(third);
     await_third(MemberState::Dead);
-    await_json(&nodes, "status", |status| {
-        status["nodes"][2]["gossip"]["state"] == "dead"
-    });
+    await_json(&nodes, "status", |status| status["nodes"][2]["gossip"]["state"] == "dead");
     let third = nodes.serve(current(), 2, "");
     await_third(MemberState::Alive);
     third.end();
     await_third(MemberState::Left);
 
     embedded.stop().unwrap();
-    assert_eq!(
-        subscription.changes(HANG_TIMEOUT).unwrap()[0].state,
-        MemberState::Left
-    );
+    assert_eq!(subscription.changes(HANG_TIMEOUT).unwrap()[0].state, MemberState::Left);
     assert_eq!(subscription.changes(HANG_TIMEOUT), None);
 }
 
@@ -108,14 +97,9 @@ fn status_explains_broken_gossip_and_stays_healthy() {
     fs::write(&key, "5a".repeat(32) + "\n").unwrap();
 
     let squatter = UdpSocket::bind(&nodes.addresses[1]).unwrap();
-    let (first, second) = (
-        nodes.serve(current(), 0, &keyed),
-        nodes.serve(current(), 1, ""),
-    );
+    let (first, second) = (nodes.serve(current(), 0, &keyed), nodes.serve(current(), 1, ""));
     await_healthy_with(&nodes, "n2 gossip: cannot bind UDP");
-    squatter
-        .send_to(b"not gossip", &nodes.addresses[0])
-        .unwrap();
+    squatter.send_to(b"not gossip", &nodes.addresses[0]).unwrap();
     drop(squatter);
     await_healthy_with(&nodes, "has a key, and this node has none");
     await_json(&nodes, "gossip members", |view| {
@@ -162,14 +146,8 @@ fn peers_and_clients_find_a_node_that_restarts_on_a_new_address() {
     let nodes = Nodes::init(current(), home.path(), 2, "--logs a,b --shards 2");
     let mut served = nodes.serve_all(current(), "");
     let runtime = runtime();
-    let client = runtime
-        .block_on(Client::builder().endpoints(&nodes.addresses).connect())
-        .unwrap();
-    for address in [
-        unused_address(),
-        unused_address(),
-        nodes.addresses[1].clone(),
-    ] {
+    let client = runtime.block_on(Client::builder().endpoints(&nodes.addresses).connect()).unwrap();
+    for address in [unused_address(), unused_address(), nodes.addresses[1].clone()] {
         served.pop();
         served.push(nodes.serve(current(), 1, &format!("--listen {address}")));
         await_healthy_with(&nodes, &address);
@@ -205,9 +183,7 @@ fn learned_addresses_survive_a_restart_of_all_nodes() {
     served.extend([serve(0), serve(1)]);
     let append = format!("append a --count 1 --endpoints {}", moved[0]);
     eventually("both nodes store a record", || {
-        feed(&mut nodes.client(current(), &append), b"")
-            .status
-            .success()
+        feed(&mut nodes.client(current(), &append), b"").status.success()
     });
 }
 

@@ -18,14 +18,8 @@ fn one_node_becomes_three_without_depending_on_the_second() {
 
     fleet.run("log create solo --replicas 1 --wait");
     let status = fleet.run("status");
-    assert!(
-        status.contains("warning: a, b have 1 of 3 replicas; add 2 nodes"),
-        "{status}"
-    );
-    assert_eq!(
-        fleet.column("log list", "logs", "wanted_replicas"),
-        [3, 3, 1]
-    );
+    assert!(status.contains("warning: a, b have 1 of 3 replicas; add 2 nodes"), "{status}");
+    assert_eq!(fleet.column("log list", "logs", "wanted_replicas"), [3, 3, 1]);
     assert!(fleet.run("log describe b").contains("replicas: 1 of 3"));
 
     for name in ["n3", "n4"] {
@@ -60,10 +54,7 @@ fn a_small_disk_is_reported_avoided_and_never_planned_to_overflow() {
     assert!(fleet.run("status").contains("the disk of n2 has only"));
 
     let available: u64 = disk["available_bytes"].as_str().unwrap().parse().unwrap();
-    fleet.run(&format!(
-        "append big --count {} --size 64KiB --timeout 120s",
-        available >> 16
-    ));
+    fleet.run(&format!("append big --count {} --size 64KiB --timeout 120s", available >> 16));
     fleet.fails(5, "member replace n1 n2 --yes", "of free disk space");
     fleet.change("member add n2");
     fleet.fails(5, "log alter big --replicas 2 --yes", "of free disk space");

@@ -13,10 +13,7 @@ fn no_shard_of_a_founding_or_joining_node_fills_its_journal() {
     for (name, node) in &fleet.running {
         let io = fs::read_to_string(format!("/proc/{}/io", node.0.id())).unwrap();
         let written = io.lines().find_map(|it| it.strip_prefix("wchar: "));
-        assert!(
-            written.unwrap().parse::<u64>().unwrap() < JOURNAL_FILE_SIZE,
-            "{name}: {io}"
-        );
+        assert!(written.unwrap().parse::<u64>().unwrap() < JOURNAL_FILE_SIZE, "{name}: {io}");
     }
 }
 
@@ -28,10 +25,7 @@ fn a_wait_for_health_starts_no_process_while_a_node_is_down() {
     // A child writes the script. Other tests' children would inherit a descriptor of this process, and block its execution.
     let script = format!("#!/bin/sh\ntouch started\nexec '{}' \"$@\"\n", current());
     fleet.binary = fleet.dir("script").display().to_string();
-    succeed(
-        command("sh", "-c").args(["cat >\"$0\" && chmod +x \"$0\"", &fleet.binary]),
-        &script,
-    );
+    succeed(command("sh", "-c").args(["cat >\"$0\" && chmod +x \"$0\"", &fleet.binary]), &script);
     std::thread::scope(|scope| {
         let wait = scope.spawn(|| fleet.await_health());
         std::thread::sleep(Duration::from_secs(1));

@@ -32,11 +32,7 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
             let copy = || stream.try_clone().unwrap();
             // The test itself may run under nohup.
             let mut serve = command("env", "--default-signal=HUP");
-            serve
-                .args([current(), "serve"])
-                .arg(&nodes.dirs[0])
-                .stdout(copy())
-                .stderr(copy());
+            serve.args([current(), "serve"]).arg(&nodes.dirs[0]).stdout(copy()).stderr(copy());
             let mut node = Served(serve.spawn().unwrap());
             nodes.await_health(current());
             nodes.run(current(), "append a", "record\n");
@@ -45,19 +41,11 @@ fn a_node_stops_cleanly_whatever_the_state_of_its_standard_streams() {
         }
     }
 
-    let node = start(
-        Command::new("nohup")
-            .args([current(), "serve"])
-            .arg(&nodes.dirs[0]),
-    );
+    let node = start(Command::new("nohup").args([current(), "serve"]).arg(&nodes.dirs[0]));
     kill_process(pid_of(&node.0), Signal::HUP).unwrap();
     // The kernel discards an ignored signal when it is sent, so the test need not wait.
     let ignored = u64::from_str_radix(&node.status_field("SigIgn:"), 16).unwrap();
-    assert_ne!(
-        ignored & 1 << (Signal::HUP.as_raw() - 1),
-        0,
-        "SIGHUP is not ignored"
-    );
+    assert_ne!(ignored & 1 << (Signal::HUP.as_raw() - 1), 0, "SIGHUP is not ignored");
     assert_eq!(nodes.run(current(), "read a", ""), "record\n".repeat(6));
     node.end();
 }
@@ -124,40 +112,24 @@ impl Drop for Mount {
 
 fn finding(report: &Value, check: &str) -> Value {
     let mut findings = report["findings"].as_array().unwrap().iter();
-    findings
-        .find(|finding| finding["check"] == check)
-        .unwrap()
-        .clone()
+    findings.find(|finding| finding["check"] == check).unwrap().clone()
 }
 
 fn assert_doctor_and_serve_warn(dir: &Path, cause: &str) {
-    let report = json(&feed(
-        command(current(), "doctor -o json --dir").arg(dir),
-        b"",
-    ));
+    let report = json(&feed(command(current(), "doctor -o json --dir").arg(dir), b""));
     let disk = finding(&report, "disk");
-    if disk["cause"]
-        .to_string()
-        .contains("does not support direct I/O")
-    {
+    if disk["cause"].to_string().contains("does not support direct I/O") {
         return skip("needs Linux 6.6, for direct I/O on this file system");
     }
     assert_eq!(disk["state"], "warn", "{disk}");
     assert!(disk["cause"].to_string().contains(cause), "{disk}");
 
     let nodes = Nodes::init(current(), dir, 1, "--logs a");
-    let mut node = start(
-        command(current(), "serve")
-            .arg(&nodes.dirs[0])
-            .stderr(Stdio::piped()),
-    );
+    let mut node = start(command(current(), "serve").arg(&nodes.dirs[0]).stderr(Stdio::piped()));
     let pipe = node.0.stderr.take().unwrap();
     node.end();
     let errors = read_to_string(pipe).unwrap();
-    assert!(
-        errors.contains(" WARN ") && errors.contains(cause),
-        "{errors}"
-    );
+    assert!(errors.contains(" WARN ") && errors.contains(cause), "{errors}");
 }
 
 #[test]
@@ -196,10 +168,7 @@ fn a_journal_that_was_copied_on_xfs_survives_a_full_disk() {
     };
     let nodes = Nodes::init(current(), &xfs.0, 1, "--logs a");
     Served::start(&nodes.dirs[0]).end();
-    succeed(
-        command("cp", "-a --reflink=always n1 backup").current_dir(&xfs.0),
-        "",
-    );
+    succeed(command("cp", "-a --reflink=always n1 backup").current_dir(&xfs.0), "");
     let mut served = nodes.serve_all(current(), "");
     let mut filler = File::create(xfs.0.join("filler")).unwrap();
     while filler.write_all(&[1; 64 << 10]).is_ok() {}
@@ -215,10 +184,7 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
         limited.arg(current()).args(args.split(' '));
         limited
     };
-    let report = succeed(
-        limited("doctor -o json --dir").arg(home.path().join("not/yet")),
-        "",
-    );
+    let report = succeed(limited("doctor -o json --dir").arg(home.path().join("not/yet")), "");
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
     let report: Value = serde_json::from_str(&report).unwrap();
     assert!(report["floor_us"].is_number());
@@ -232,11 +198,7 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
     let errors = read_to_string(pipe).unwrap();
     let memlock = finding(&report, "memlock");
     let is_unlimited = memlock["finding"].to_string().contains("unlimited");
-    assert_eq!(
-        is_unlimited,
-        errors.contains("memory: locked"),
-        "{memlock}: {errors}"
-    );
+    assert_eq!(is_unlimited, errors.contains("memory: locked"), "{memlock}: {errors}");
 }
 
 #[test]

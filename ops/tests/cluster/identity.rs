@@ -26,10 +26,7 @@ use ringwood_testing::{
 
 /// A cluster of one node, with the log `a`.
 fn single(home: &Path, name: &str) -> (Served, String) {
-    let nodes = Nodes {
-        dirs: vec![home.join(name)],
-        addresses: vec![unused_address()],
-    };
+    let nodes = Nodes { dirs: vec![home.join(name)], addresses: vec![unused_address()] };
     let address = &nodes.addresses[0];
     let init = format!("init --cluster {name} --node s1 --voters s1={address} --logs a");
     succeed(command(current(), &init).arg(&nodes.dirs[0]), "");
@@ -78,23 +75,11 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
         client
     };
 
-    for verb in [
-        "append a",
-        "status",
-        "gossip members",
-        "lease list",
-        "bench --log a",
-    ] {
+    for verb in ["append a", "status", "gossip members", "lease list", "bench --log a"] {
         let tie = feed(&mut client(verb, &[&staging, n1]), b"lost\n");
-        assert_refused(
-            &tie,
-            &["different clusters", "staging (", "c (", &staging, n1],
-        );
+        assert_refused(&tie, &["different clusters", "staging (", "c (", &staging, n1]);
     }
-    let join = format!(
-        "init n3 --node n3 --address {} --join {staging},{n1}",
-        unused_address()
-    );
+    let join = format!("init n3 --node n3 --address {} --join {staging},{n1}", unused_address());
     fleet.fails(5, &join, "different clusters");
     let mut tie = client("append a --cluster c", &[&namesake, n1]);
     exits(&mut tie, "lost\n", 5, "different clusters");
@@ -104,10 +89,7 @@ fn endpoints_of_two_clusters_are_resolved_by_majority_or_name_or_refused() {
     succeed(&mut client("append a", &[&staging, n1, n2]), "1\n");
     succeed(&mut client("append a", &[&namesake, n1, n2]), "2\n");
     succeed(&mut client("append a --cluster c", &[&staging, n1]), "3\n");
-    succeed(
-        client("append a", &[&staging, n1]).env("RINGWOOD_CLUSTER", "c"),
-        "4\n",
-    );
+    succeed(client("append a", &[&staging, n1]).env("RINGWOOD_CLUSTER", "c"), "4\n");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
     succeed(&mut client("append a", &[&silent, n1]), "5\n");
@@ -125,11 +107,7 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
     nodes.run(current(), "append a", "kept\n");
     let survivor = served.pop().unwrap();
     drop(served);
-    let voters = nodes
-        .addresses
-        .iter()
-        .zip(1..)
-        .map(|(at, number)| format!("n{number}={at}"));
+    let voters = nodes.addresses.iter().zip(1..).map(|(at, number)| format!("n{number}={at}"));
     let voters = voters.collect::<Vec<_>>().join(",");
     let serve = |position: usize| {
         let mut serve = command(current(), "serve");
@@ -149,10 +127,7 @@ fn emptied_nodes_stop_permanently_and_the_survivor_keeps_running() {
         assert_eq!(node.await_exit(), Some(5));
     }
     survivor.end();
-    assert_refused(
-        &feed(&mut serve(0), b""),
-        &["n3 knows n1", "member replace n1 n1"],
-    );
+    assert_refused(&feed(&mut serve(0), b""), &["n3 knows n1", "member replace n1 n1"]);
 
     for dir in &nodes.dirs[..2] {
         fs::remove_dir_all(dir).unwrap();
@@ -192,40 +167,23 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
     let fenced = (NotCommittedReason::Fenced.code(), 0);
     // A version 2 client may know a log before the node does.
     let (lags, unknown) = (FetchOutcome::NotLeader, FetchOutcome::UnknownLog);
-    for (version_max, shard, refusal, absent) in [
-        (1, 0, fenced, unknown),
-        (2, 0, stale, lags),
-        (2, 1, stale, lags),
-    ] {
-        let hello = Hello {
-            version_max,
-            shard,
-            ..hello()
-        };
+    for (version_max, shard, refusal, absent) in
+        [(1, 0, fenced, unknown), (2, 0, stale, lags), (2, 1, stale, lags)]
+    {
+        let hello = Hello { version_max, shard, ..hello() };
         let mut greeting = BytesMut::new();
         FrameWriter::new(ClusterTag::UNKNOWN).write(&hello, &mut greeting);
         let after_hello = |frame: Vec<u8>| [&greeting[..], &frame[..]].concat();
         for group in [1, 2] {
-            let append = Append {
-                producer: 7,
-                group,
-                record_count: 1,
-                ..Append::default()
-            };
+            let append = Append { producer: 7, group, record_count: 1, ..Append::default() };
             let bytes = after_hello(wire.frame(&append, &record));
             let reply = exchange(address, &bytes, |message| match message {
                 Message::AppendReply(it) => Some((it.reason, it.offset.to_native())),
                 _ => None,
             });
-            assert_eq!(
-                reply, refusal,
-                "version {version_max}, shard {shard}, log {group}"
-            );
+            assert_eq!(reply, refusal, "version {version_max}, shard {shard}, log {group}");
         }
-        let fetch = Fetch {
-            group: 77,
-            ..Fetch::default()
-        };
+        let fetch = Fetch { group: 77, ..Fetch::default() };
         let bytes = after_hello(wire.frame(&fetch, &[]));
         let reply = exchange(address, &bytes, |message| match message {
             Message::FetchReply(it) => Some(it.outcome),
@@ -241,15 +199,10 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
     fleet.feed("append a", "1\n");
     let address = fleet.addresses["n1"].clone();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let trim = format!(
-        "log trim a --before 3 --endpoints {}",
-        listener.local_addr().unwrap()
-    );
+    let trim = format!("log trim a --before 3 --endpoints {}", listener.local_addr().unwrap());
     let recorder = std::thread::spawn(move || {
-        let (mut near, mut far) = (
-            listener.accept().unwrap().0,
-            TcpStream::connect(address).unwrap(),
-        );
+        let (mut near, mut far) =
+            (listener.accept().unwrap().0, TcpStream::connect(address).unwrap());
         let (mut from, mut to) = (far.try_clone().unwrap(), near.try_clone().unwrap());
         std::thread::spawn(move || std::io::copy(&mut from, &mut to));
         let (mut sent, mut chunk) = (Vec::new(), [0; 4096]);
@@ -261,14 +214,11 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
     });
     fleet.fails(5, &trim, "nothing was trimmed");
     fleet.feed("append a", "2\n3\n4\n");
-    let first_offset = exchange(
-        &fleet.addresses["n1"],
-        &recorder.join().unwrap(),
-        |message| match message {
+    let first_offset =
+        exchange(&fleet.addresses["n1"], &recorder.join().unwrap(), |message| match message {
             Message::TrimReply(it) => Some(it.first_offset.to_native()),
             _ => None,
-        },
-    );
+        });
     assert_eq!(first_offset, 0);
     assert_eq!(fleet.run("read a"), "1\n2\n3\n4\n");
 }

@@ -45,21 +45,13 @@ fn times_and_records_are_understood_or_get_a_warning() {
     let (_, warnings) = run(&fleet, "append text", "\u{feff}a\r\nb".as_bytes());
     assert!(warnings.contains("byte order mark") && warnings.contains("CRLF"));
     assert_eq!(fleet.run("read text"), "\u{feff}a\r\nb\n");
-    assert!(
-        run(&fleet, "append text", &utf16("a\n"))
-            .1
-            .contains("UTF-16")
-    );
+    assert!(run(&fleet, "append text", &utf16("a\n")).1.contains("UTF-16"));
 
     let array = format!("{:#}", json!([{"text": "é"}, {"text": "b"}]));
     run(&fleet, "append json --input json", &utf16(&array));
     assert_eq!(fleet.run("read json"), "é\nb\n");
     let seconds = br#"{"text":"c","timestamp_ms":1738324800}"#;
-    assert!(
-        run(&fleet, "append json --input json", seconds)
-            .1
-            .contains("like seconds")
-    );
+    assert!(run(&fleet, "append json --input json", seconds).1.contains("like seconds"));
 }
 
 #[test]
@@ -80,10 +72,7 @@ fn saved_certificates_keys_and_node_toml_work_in_other_encodings() {
     resave("gossip.key", &utf16);
     resave("admin.crt", &|pem| BASE64_STANDARD.encode(pem).into());
     resave("admin.key", &|pem| pem.replace('\n', "\\n").into());
-    fleet.run(&format!(
-        "cert issue --node n1 --host {}",
-        fleet.addresses["n1"]
-    ));
+    fleet.run(&format!("cert issue --node n1 --host {}", fleet.addresses["n1"]));
     resave("n1.crt", &der);
     resave("n1.key", &der);
     let edited = fs::read_to_string(&node_toml).unwrap() + "# edited\n";
@@ -135,11 +124,7 @@ fn bench_deletes_its_scratch_logs_however_it_ends() {
     fleet.run("log create log-0");
     fleet.run(&format!("{bench} --fence 1"));
     fleet.run(&format!("{bench} --fence 1 --logs 2 --producers 2"));
-    fleet.fails(
-        5,
-        &format!("{bench} --scratch --hdr-log no/file"),
-        "no/file",
-    );
+    fleet.fails(5, &format!("{bench} --scratch --hdr-log no/file"), "no/file");
     for signal in [Signal::INT, Signal::TERM] {
         let mut command = fleet.command("bench --scratch --duration 1h --timeout 60s");
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();

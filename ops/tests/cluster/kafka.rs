@@ -53,12 +53,8 @@ impl Brokers {
     }
 
     fn serve(&mut self, name: &str) {
-        let address = self
-            .addresses
-            .entry(name.into())
-            .or_insert_with(unused_address);
-        self.fleet
-            .serve(name, &format!("--kafka {address} {}", self.serve_args));
+        let address = self.addresses.entry(name.into()).or_insert_with(unused_address);
+        self.fleet.serve(name, &format!("--kafka {address} {}", self.serve_args));
     }
 
     fn connect(&self, name: &str) -> Raw {
@@ -66,20 +62,13 @@ impl Brokers {
     }
 
     fn restart_all(&mut self) {
-        let names: Vec<String> = std::mem::take(&mut self.fleet.running)
-            .into_keys()
-            .collect();
+        let names: Vec<String> = std::mem::take(&mut self.fleet.running).into_keys().collect();
         names.iter().for_each(|name| self.serve(name));
     }
 
     /// The addresses of the running listeners, separated by commas.
     fn list(&self) -> String {
-        self.fleet
-            .running
-            .keys()
-            .map(|name| &*self.addresses[name])
-            .collect::<Vec<_>>()
-            .join(",")
+        self.fleet.running.keys().map(|name| &*self.addresses[name]).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -112,34 +101,21 @@ fn bench_counts_the_records_of_prepared_batches_with_every_codec() {
 #[test]
 fn bench_writes_and_reads_over_the_kafka_protocol() {
     let brokers = Brokers::start(2, "");
-    let bench = format!(
-        "bench --kafka {} --warmup 0s --duration 1s --payload 20",
-        brokers.list()
-    );
+    let bench = format!("bench --kafka {} --warmup 0s --duration 1s --payload 20", brokers.list());
     brokers.fleet.fails(
         5,
         &format!("{bench} --log log-0 --timeout 1s"),
         "there is no partition 0 of topic log",
     );
-    brokers.fleet.fails(
-        2,
-        &format!("{bench} --log a"),
-        "a does not name a partition",
-    );
-    let report = brokers.fleet.json(&format!(
-        "{bench} --logs 3 --rate 600 --readers 3 --subscribers 2 --timeout 60s"
-    ));
+    brokers.fleet.fails(2, &format!("{bench} --log a"), "a does not name a partition");
+    let report = brokers
+        .fleet
+        .json(&format!("{bench} --logs 3 --rate 600 --readers 3 --subscribers 2 --timeout 60s"));
     let delivery = &report["delivery"][0];
     assert_eq!([&delivery["count"], &delivery["missing"]], [1_200, 0]);
     assert_eq!(report["durability"], "acks=all");
     let stored: usize = (0..3)
-        .map(|index| {
-            brokers
-                .fleet
-                .run(&format!("read log-{index} -o json"))
-                .lines()
-                .count()
-        })
+        .map(|index| brokers.fleet.run(&format!("read log-{index} -o json")).lines().count())
         .sum();
     assert!(
         stored >= 600 && report["acked"] == stored && report["errors"] == 0,
@@ -150,9 +126,8 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         let line = format!("{bench} {flags} --rate 10 --timeout 60s");
         assert_ne!(brokers.fleet.json(&line)["logs"][0], "log-0");
     }
-    let report = brokers.fleet.json(&format!(
-        "{bench} --log log-0 --closed --readers 1 --read-from start"
-    ));
+    let report =
+        brokers.fleet.json(&format!("{bench} --log log-0 --closed --readers 1 --read-from start"));
     assert!(
         report["readers"]["records"].as_u64() >= Some(200) && report["readers"]["errors"] == 0,
         "{report}"
@@ -167,9 +142,8 @@ fn connections_are_spread_over_one_listener_thread_per_shard() {
         let tasks = std::fs::read_dir(&tasks).unwrap();
         let count = |task: std::fs::DirEntry| {
             let status = std::fs::read_to_string(task.path().join("status")).ok()?;
-            let (_, rest) = status
-                .strip_prefix("Name:\tkafka\n")?
-                .split_once("\nvoluntary_ctxt_switches:")?;
+            let (_, rest) =
+                status.strip_prefix("Name:\tkafka\n")?.split_once("\nvoluntary_ctxt_switches:")?;
             rest.split_whitespace().next()?.parse().ok()
         };
         tasks.flatten().filter_map(count).collect()
@@ -183,10 +157,7 @@ fn connections_are_spread_over_one_listener_thread_per_shard() {
         connections[1 - at].create("t", 1, 1, &[]);
         let before = wake_ups();
         for offset in 0..300 {
-            assert_eq!(
-                connections[at].produce("t", 0, record("x")).base_offset,
-                offset
-            );
+            assert_eq!(connections[at].produce("t", 0, record("x")).base_offset, offset);
         }
         let after = wake_ups();
         busiest.extend((0..after.len()).max_by_key(|thread| after[*thread] - before[*thread]));

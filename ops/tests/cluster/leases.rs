@@ -17,39 +17,20 @@ use rustix::process::{Pid, Signal, kill_process};
 #[test]
 fn a_lease_excludes_others_across_failovers_until_it_expires() {
     let mut fleet = Fleet::start(3, "--logs a");
-    assert_eq!(
-        fleet.json("lease acquire long --holder a --ttl 1h")["token"],
-        "1"
-    );
-    assert_eq!(
-        fleet.json("lease acquire long --holder a --ttl 1h")["token"],
-        "1"
-    );
+    assert_eq!(fleet.json("lease acquire long --holder a --ttl 1h")["token"], "1");
+    assert_eq!(fleet.json("lease acquire long --holder a --ttl 1h")["token"], "1");
     fleet.fails(2, "lease acquire x --holder a --ttl 0s", "100ms and 24h");
-    fleet.fails(
-        2,
-        "lease acquire x --holder a --ttl 100years",
-        "100ms and 24h",
-    );
+    fleet.fails(2, "lease acquire x --holder a --ttl 100years", "100ms and 24h");
     fleet.fails(5, "lease renew x --holder a", "no such lease");
     fleet.fails(5, "lease release long --holder b", "held by a");
     let asked = Instant::now();
-    assert_eq!(
-        fleet.json("lease acquire short --holder a --ttl 3s")["token"],
-        "2"
-    );
+    assert_eq!(fleet.json("lease acquire short --holder a --ttl 3s")["token"], "2");
     for name in ["n1", "n2", "n3"] {
         fleet.kill(name);
-        fleet.fails(
-            5,
-            "lease acquire long --holder b --timeout 60s",
-            "held by a, with token 1",
-        );
+        fleet.fails(5, "lease acquire long --holder b --timeout 60s", "held by a, with token 1");
         fleet.serve(name, "");
     }
-    eventually("the lease expires", || {
-        fleet.succeeds("lease acquire short --holder b --ttl 1h")
-    });
+    eventually("the lease expires", || fleet.succeeds("lease acquire short --holder b --ttl 1h"));
     assert!(asked.elapsed() >= Duration::from_secs(3));
     fleet.fails(5, "lease renew short --token 2", "held by b, with token 3");
     fleet.run("lease renew long --holder a");
@@ -67,11 +48,7 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
     let fleet = Fleet::start(1, "--logs a");
     let mut queue = Vec::new();
     for waiting in 0..4 {
-        queue.push(candidate(
-            &fleet,
-            "job --ttl 1h",
-            "echo $RINGWOOD_TOKEN; read line; exit 42",
-        ));
+        queue.push(candidate(&fleet, "job --ttl 1h", "echo $RINGWOOD_TOKEN; read line; exit 42"));
         eventually("the candidate is queued", || {
             fleet.column("lease list", "leases", "waiting") == [waiting]
         });
@@ -84,10 +61,7 @@ fn elect_runs_one_command_at_a_time_and_stops_it_on_loss() {
         assert_eq!(process.0.wait().unwrap().code(), Some(42));
     }
     assert_eq!(fleet.run("elect job -- echo $HOME;"), "$HOME;\n");
-    assert_eq!(
-        fleet.run("elect job --cluster c -- printenv RINGWOOD_CLUSTER"),
-        "c\n"
-    );
+    assert_eq!(fleet.run("elect job --cluster c -- printenv RINGWOOD_CLUSTER"), "c\n");
     fleet.fails(127, "elect job -- no-such-program", "cannot run");
 
     // The pipe closes only once the command has exited.
@@ -172,19 +146,12 @@ async fn a_guard_renews_its_lease_and_a_lagging_node_catches_up_from_a_snapshot(
     assert_eq!(observer.next().await, Ok(None));
     let lease = client.acquire_lease("job", "a", ttl).await.unwrap();
     assert_eq!(observer.next().await.unwrap().unwrap().token, lease.token());
-    assert!(
-        tokio::time::timeout(ttl + ttl / 6, lease.lost())
-            .await
-            .is_err()
-    );
+    assert!(tokio::time::timeout(ttl + ttl / 6, lease.lost()).await.is_err());
     assert!(matches!(
         client.acquire_lease("job", "a", ttl).await,
         Err(LeaseError::Refused(LeaseRefusal::Held(_)))
     ));
-    client
-        .release_lease("job", Owner::Token(lease.token()))
-        .await
-        .unwrap();
+    client.release_lease("job", Owner::Token(lease.token())).await.unwrap();
     lease.lost().await;
     assert_eq!(observer.next().await, Ok(None));
 
@@ -199,19 +166,12 @@ async fn a_guard_renews_its_lease_and_a_lagging_node_catches_up_from_a_snapshot(
                     .unwrap()
             }
         };
-        (0..100)
-            .map(acquire)
-            .collect::<tokio::task::JoinSet<_>>()
-            .join_all()
-            .await;
+        (0..100).map(acquire).collect::<tokio::task::JoinSet<_>>().join_all().await;
     }
     fleet.running.clear();
     fleet.serve("n3", "");
     fleet.serve("n1", "");
-    let list = format!(
-        "lease list --timeout 60s --endpoints {}",
-        fleet.addresses["n3"]
-    );
+    let list = format!("lease list --timeout 60s --endpoints {}", fleet.addresses["n3"]);
     assert_eq!(fleet.column(&list, "leases", "token").len(), 100);
 }
 
@@ -220,9 +180,7 @@ async fn the_cron_example_runs_on_one_host_at_a_time() {
     let fleet = Fleet::start(1, "--logs a");
     let runs = cron::run(fleet.client().await).await.unwrap();
     assert!(
-        runs.chunk_by(|one, next| one.value == next.value)
-            .map(<[_]>::len)
-            .eq([2, 2, 2]),
+        runs.chunk_by(|one, next| one.value == next.value).map(<[_]>::len).eq([2, 2, 2]),
         "{runs:?}"
     );
 }

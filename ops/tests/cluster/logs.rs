@@ -22,10 +22,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
     fleet.fails(2, "log create c --retain-for 0s", "'off'");
     fleet.fails(5, "log delete a", "--yes");
     fleet.fails(5, "log delete a c --yes", "no log c");
-    assert_eq!(
-        fleet.column("log list", "logs", "name"),
-        ["first", "a", "b"]
-    );
+    assert_eq!(fleet.column("log list", "logs", "name"), ["first", "a", "b"]);
 
     let deletes = |flags| (fleet.run(&format!("log alter b {flags} --dry-run"))).contains("delete");
     assert!(deletes("--retain-for off"), "the size limit stays");
@@ -36,9 +33,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
         json!({ "bytes": "1073741824", "seconds": "1" })
     );
     fleet.feed("append b", "expires\n");
-    eventually("the record expires", || {
-        fleet.json("log describe b")["first_offset"] == "1"
-    });
+    eventually("the record expires", || fleet.json("log describe b")["first_offset"] == "1");
 
     fleet.change("log delete a first");
     fleet.change("cluster set --shards 2");
@@ -47,10 +42,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
     assert_eq!(fleet.json("log describe a")["shard"], 1);
     fleet.feed("append a", "new\n");
     fleet.change("log alter a --replicas 1");
-    let holder = fleet.json("log describe a")["replicas"][0]["node"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let holder = fleet.json("log describe a")["replicas"][0]["node"].as_str().unwrap().to_owned();
 
     fleet.running.clear();
     std::fs::write(fleet.dir(&holder).join("catalog"), "damaged").unwrap();
@@ -58,10 +50,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
     fleet.serve(&holder, "");
     fleet.feed("append a", "alone\n");
     fleet.fails(7, "log create c --timeout 1s", "no quorum");
-    for name in ["n1", "n2", "n3"]
-        .into_iter()
-        .filter(|name| *name != holder)
-    {
+    for name in ["n1", "n2", "n3"].into_iter().filter(|name| *name != holder) {
         fleet.serve(name, "");
     }
     fleet.await_health();
@@ -74,9 +63,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
 #[tokio::test]
 async fn running_clients_learn_of_logs_and_never_mix_two_of_one_name() {
     let mut fleet = Fleet::start(1, "--logs first");
-    let builder = Client::builder()
-        .endpoints(fleet.endpoints())
-        .request_timeout(HANG_TIMEOUT);
+    let builder = Client::builder().endpoints(fleet.endpoints()).request_timeout(HANG_TIMEOUT);
     fleet.kill("n1");
     let node = Node::builder(fleet.dir("n1")).start().unwrap();
     let mut leaderships = node.watch_leadership();
@@ -91,10 +78,7 @@ async fn running_clients_learn_of_logs_and_never_mix_two_of_one_name() {
     };
     let admin = builder.clone().connect().await.unwrap();
     let stream = builder.stop_on_failure().connect().await.unwrap();
-    admin
-        .create_logs(["x"], LogOptions::default())
-        .await
-        .unwrap();
+    admin.create_logs(["x"], LogOptions::default()).await.unwrap();
     await_leading(true).await;
     while stream.cluster().logs.len() < 2 {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -158,12 +142,8 @@ fn a_released_cluster_gains_its_catalog_after_a_rolling_upgrade() {
     fleet.change("member replace n1 n4");
     load.finish(&fleet);
 
-    let released = |args: &str| {
-        command(
-            old,
-            &format!("{args} --endpoints {}", fleet.addresses["n2"]),
-        )
-    };
+    let released =
+        |args: &str| command(old, &format!("{args} --endpoints {}", fleet.addresses["n2"]));
     succeed(&mut released("append b"), "x\n");
     assert_eq!(succeed(&mut released("read b"), ""), "x\n");
     assert_eq!(succeed(&mut released("read a"), ""), fleet.run("read a"));

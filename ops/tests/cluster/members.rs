@@ -15,37 +15,21 @@ fn a_move_obeys_the_rate_limit_until_it_is_lifted() {
     fleet.run("append big --count 1024 --size 64KiB");
     fleet.join("n2", "");
     fleet.fails(2, "cluster set --move-rate-limit 8Mb/s", "8Mbit for bits");
-    fleet.fails(
-        5,
-        "cluster set --move-rate-limit 50",
-        "50B/s is below the minimum",
-    );
+    fleet.fails(5, "cluster set --move-rate-limit 50", "50B/s is below the minimum");
     fleet.change("cluster set --move-rate-limit 64kib/s");
-    assert!(
-        fleet
-            .run("cluster show")
-            .contains("move-rate-limit: 64KiB/s")
-    );
+    assert!(fleet.run("cluster show").contains("move-rate-limit: 64KiB/s"));
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();
     assert_eq!(fleet.json("cluster show")["move_rate_limit"], "65536");
     let plan = fleet.run("member replace n1 n2 --yes");
     assert!(plan.contains("each node copies at most 64KiB/s"), "{plan}");
-    let operation = || {
-        fleet
-            .column("op list", "operations", "state")
-            .contains(&json!("running"))
-    };
+    let operation = || fleet.column("op list", "operations", "state").contains(&json!("running"));
     std::thread::sleep(Duration::from_secs(4));
-    assert!(
-        operation() && !fleet.dir("n2").join("log-1").exists(),
-        "the copy is too fast"
-    );
+    assert!(operation() && !fleet.dir("n2").join("log-1").exists(), "the copy is too fast");
     fleet.change("cluster set --move-rate-limit off");
-    fleet.await_overview("the move ends", |it| {
-        it.operations.iter().all(|it| it.ended_at.is_some())
-    });
+    fleet
+        .await_overview("the move ends", |it| it.operations.iter().all(|it| it.ended_at.is_some()));
     assert_eq!(fleet.json("cluster show")["move_rate_limit"], Value::Null);
     assert_eq!(fleet.members("name"), ["n2"]);
 }
@@ -61,27 +45,13 @@ fn three_nodes_become_three_others_under_load() {
         fleet.join(new, "");
         assert_eq!(fleet.members("replicas"), [3, 3, 3, 0]);
         let plan = &fleet.json(&format!("member replace {old} {new} --dry-run"))["plan"];
-        assert_eq!(
-            plan["failures_tolerated"],
-            json!({ "before": 1, "during": 1, "after": 1 })
-        );
-        assert!(
-            plan["bytes"].as_str().unwrap().parse::<u64>().unwrap() > 2_000_000,
-            "{plan}"
-        );
-        assert_eq!(
-            fleet.members("state"),
-            ["active", "active", "active", "joining"]
-        );
+        assert_eq!(plan["failures_tolerated"], json!({ "before": 1, "during": 1, "after": 1 }));
+        assert!(plan["bytes"].as_str().unwrap().parse::<u64>().unwrap() > 2_000_000, "{plan}");
+        assert_eq!(fleet.members("state"), ["active", "active", "active", "joining"]);
         fleet.change(&format!("member replace {old} {new}"));
-        eventually("the old node deletes its data", || {
-            !fleet.dir(old).join("log-3").exists()
-        });
+        eventually("the old node deletes its data", || !fleet.dir(old).join("log-3").exists());
         assert_eq!(
-            fleet.run(&format!(
-                "read a --count 1 --endpoints {}",
-                fleet.addresses[old]
-            )),
+            fleet.run(&format!("read a --count 1 --endpoints {}", fleet.addresses[old])),
             "0\n"
         );
         fleet.destroy(old);
@@ -106,21 +76,9 @@ fn mistakes_are_refused_and_a_lost_disk_returns_under_its_name() {
     fleet.fails(5, "member remove n3 --yes", "needs 3 nodes");
     fleet.fails(5, "member add n4 --yes", "has no node n4");
     fleet.fails(5, "member add n1 --yes", "already a member");
-    fleet.fails(
-        5,
-        &fleet.join_args("x", "n1", &unused_address()),
-        "named n1 is running",
-    );
-    fleet.fails(
-        5,
-        &fleet.join_args("x", "n4", &fleet.addresses["n2"]),
-        "address of n2",
-    );
-    fleet.fails(
-        5,
-        &fleet.join_args("n1", "n4", &unused_address()),
-        "not empty",
-    );
+    fleet.fails(5, &fleet.join_args("x", "n1", &unused_address()), "named n1 is running");
+    fleet.fails(5, &fleet.join_args("x", "n4", &fleet.addresses["n2"]), "address of n2");
+    fleet.fails(5, &fleet.join_args("n1", "n4", &unused_address()), "not empty");
     fleet.register("n4", "");
     fleet.fails(5, "member add n4 --yes", "n4 is unreachable");
     fleet.fails(5, "member replace n4 n1 --yes", "OLD NEW");
@@ -130,18 +88,10 @@ fn mistakes_are_refused_and_a_lost_disk_returns_under_its_name() {
 
     fleet.destroy("n3");
     fleet.fails(5, "node safe-to-stop n1", "wait until n3");
-    fleet.fails(
-        5,
-        &format!("member set-address n1 {} --yes", unused_address()),
-        "does not answer",
-    );
+    fleet.fails(5, &format!("member set-address n1 {} --yes", unused_address()), "does not answer");
     fleet.join("n3", "");
     fleet.fails(5, "member add n3 --yes", "member replace n3 n3");
-    assert!(
-        fleet
-            .change("member replace n3 n3")
-            .contains("0 before, 0 during, 1 after")
-    );
+    assert!(fleet.change("member replace n3 n3").contains("0 before, 0 during, 1 after"));
     fleet.await_health();
     eventually("n1 may stop", || fleet.succeeds("node safe-to-stop n1"));
     fleet.kill("n1");
@@ -159,18 +109,11 @@ fn mistakes_are_refused_and_a_lost_disk_returns_under_its_name() {
 fn leaders_follow_drains_transfers_and_balancing() {
     let fleet = Fleet::start(3, "--logs a,b,c");
     let leaders = || fleet.column("status", "logs", "leader");
-    let mut watch = Served(
-        fleet
-            .command("status --watch -o json")
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap(),
-    );
+    let mut watch =
+        Served(fleet.command("status --watch -o json").stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(watch.0.stdout.take().unwrap());
     eventually("n1 leads all", || {
-        ["a", "b", "c"]
-            .iter()
-            .all(|log| fleet.succeeds(&format!("leader transfer {log} n1 --yes")))
+        ["a", "b", "c"].iter().all(|log| fleet.succeeds(&format!("leader transfer {log} n1 --yes")))
             && leaders() == ["n1"; 3]
     });
     fleet.change("leader balance");
@@ -201,10 +144,7 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     std::fs::remove_file(&blocker).unwrap();
     std::fs::create_dir(&blocker).unwrap();
     fleet.run("member replace n1 n4 --yes");
-    assert_eq!(
-        fleet.members("state"),
-        ["leaving", "active", "active", "learner"]
-    );
+    assert_eq!(fleet.members("state"), ["leaving", "active", "active", "learner"]);
     fleet.fails(5, "member remove n2 --yes", "still running");
     fleet.fails(6, "op watch --timeout 2s", "still running");
     let wait = |fleet: &Fleet, args: &str| fleet.column(args, "operations", "waits")[0][0].clone();
@@ -212,9 +152,7 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
         wait(&fleet, "op watch --timeout 1s")["cause"] == "not_applying"
     });
     eventually("status gives it too", || {
-        fleet.json("status")["warnings"]
-            .to_string()
-            .contains("waits for n4")
+        fleet.json("status")["warnings"].to_string().contains("waits for n4")
     });
     assert_eq!(fleet.members("catalog"), [true, true, true, false]);
     fleet.signal("n4", Signal::STOP);
@@ -227,10 +165,7 @@ fn a_stuck_operation_blocks_others_survives_restarts_and_can_be_cancelled() {
     fleet.await_overview("the moves are undone", |it| {
         it.members.iter().map(|it| it.replicas).eq([1, 1, 1, 0])
     });
-    assert_eq!(
-        fleet.members("state"),
-        ["active", "active", "active", "joining"]
-    );
+    assert_eq!(fleet.members("state"), ["active", "active", "active", "joining"]);
 
     let plan = "member replace n2 n4 --dry-run";
     fleet.fails(5, plan, "cannot use n4");
@@ -333,14 +268,7 @@ fn a_large_cluster_spreads_its_logs_and_replaces_dead_nodes() {
     let joining: Vec<String> = (4..=count).map(|number| format!("n{number}")).collect();
     joining.iter().for_each(|name| fleet.join(name, ""));
     fleet.change(&format!("member add {}", joining.join(" ")));
-    assert_eq!(
-        fleet
-            .members("catalog")
-            .iter()
-            .filter(|it| **it == true)
-            .count(),
-        5
-    );
+    assert_eq!(fleet.members("catalog").iter().filter(|it| **it == true).count(), 5);
     let names: Vec<String> = (1..25 * count).map(|number| format!("t{number}")).collect();
     // On a busy machine, placement may avoid a node that is suspect for a moment.
     eventually("the logs are spread evenly", || {
@@ -361,35 +289,22 @@ fn a_large_cluster_spreads_its_logs_and_replaces_dead_nodes() {
     fleet.change("cluster set --replace-dead-after 1s");
     let victims: Vec<&String> = joining.iter().take(count / 10).collect();
     let dead_in = |voters: &Value| {
-        voters
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|it| victims.iter().any(|name| it == name))
-            .count()
+        voters.as_array().unwrap().iter().filter(|it| victims.iter().any(|name| it == name)).count()
     };
-    let without_quorum = fleet
-        .column("log list", "logs", "replicas")
-        .iter()
-        .filter(|it| dead_in(it) > 1)
-        .count();
+    let without_quorum =
+        fleet.column("log list", "logs", "replicas").iter().filter(|it| dead_in(it) > 1).count();
     load.finish(&fleet);
     victims.iter().for_each(|name| fleet.kill(name));
     for endpoint in fleet.endpoints() {
         eventually("every node reports them dead", || {
-            let states = fleet.column(
-                &format!("gossip members --endpoints {endpoint}"),
-                "members",
-                "state",
-            );
+            let states =
+                fleet.column(&format!("gossip members --endpoints {endpoint}"), "members", "state");
             states.iter().filter(|it| *it == "dead").count() == victims.len()
         });
     }
     eventually("the replicas are rebuilt", || {
         let logs = fleet.column("log list", "logs", "replicas");
-        logs.iter()
-            .filter(|it| dead_in(it) > 0 || it.as_array().unwrap().len() != 3)
-            .count()
+        logs.iter().filter(|it| dead_in(it) > 0 || it.as_array().unwrap().len() != 3).count()
             == without_quorum
     });
 }

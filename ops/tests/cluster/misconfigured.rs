@@ -34,10 +34,7 @@ struct Route {
 
 impl Forwarder {
     fn to(destination: &str) -> Self {
-        let route = Arc::new(Mutex::new(Route {
-            to: destination.to_owned(),
-            drops_large: false,
-        }));
+        let route = Arc::new(Mutex::new(Route { to: destination.to_owned(), drops_large: false }));
         let (target, path) = (route.clone(), route.clone());
         let admit = move |size| match size {
             8_001.. if path.lock().unwrap().drops_large => 0,
@@ -77,29 +74,21 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 3, "--logs a,b");
     let _majority = [0, 1].map(|position| nodes.serve(current(), position, ""));
-    let [n1, n2, n3] = &nodes.addresses[..] else {
-        unreachable!()
-    };
+    let [n1, n2, n3] = &nodes.addresses[..] else { unreachable!() };
     let third = |args: &str| {
         fs::remove_dir_all(&nodes.dirs[2]).unwrap();
         let init = format!("init --cluster c --node n3 --voters n1={n1},n2={n2},n3={n3} {args}");
         succeed(command(current(), &init).arg(&nodes.dirs[2]), "");
         nodes.serve(current(), 2, "")
     };
-    for (args, reason) in [
-        ("--logs b,a", "log lists differ"),
-        ("--logs a,b --shards 2", "shard counts differ"),
-    ] {
+    for (args, reason) in
+        [("--logs b,a", "log lists differ"), ("--logs a,b --shards 2", "shard counts differ")]
+    {
         let wrong = third(args);
-        await_reason(
-            &nodes,
-            &format!("n3 refuses this node: wrong_cluster: {reason}"),
-        );
+        await_reason(&nodes, &format!("n3 refuses this node: wrong_cluster: {reason}"));
         for verb in ["append a", "log trim a --before 0"] {
-            let refused = feed(
-                &mut nodes.client(current(), &format!("{verb} --endpoints {n3}")),
-                b"lost\n",
-            );
+            let refused =
+                feed(&mut nodes.client(current(), &format!("{verb} --endpoints {n3}")), b"lost\n");
             assert!(
                 !refused.status.success() && stderr(&refused).contains(reason),
                 "{}",
@@ -124,28 +113,15 @@ fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
     let args = format!("--voters n3={0} --dial n3={0}", advertised.address);
     let _majority = [0, 1].map(|position| nodes.serve(current(), position, &args));
     nodes.run(current(), "append a", "one\n");
-    await_reason(
-        &nodes,
-        &format!("n3 is unreachable: {} leads to n1", advertised.address),
-    );
+    await_reason(&nodes, &format!("n3 is unreachable: {} leads to n1", advertised.address));
 
     advertised.route.lock().unwrap().to = unused_address();
     nodes.addresses[2] = unused_address();
-    let _third = nodes.serve(
-        current(),
-        2,
-        &format!("{args} --listen {}", nodes.addresses[2]),
-    );
-    await_reason(
-        &nodes,
-        "n3 is up, but has no working connection from n1, n2",
-    );
+    let _third = nodes.serve(current(), 2, &format!("{args} --listen {}", nodes.addresses[2]));
+    await_reason(&nodes, "n3 is up, but has no working connection from n1, n2");
 
     nodes.run(current(), "append a", &"x".repeat(500_000));
-    *advertised.route.lock().unwrap() = Route {
-        to: nodes.addresses[2].clone(),
-        drops_large: true,
-    };
+    *advertised.route.lock().unwrap() = Route { to: nodes.addresses[2].clone(), drops_large: true };
     await_reason(&nodes, "behind in a, and is not advancing");
     advertised.route.lock().unwrap().drops_large = false;
     nodes.await_health(current());
@@ -155,14 +131,9 @@ fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
 fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 2, "--logs a");
-    let [n1, n2] = &nodes.addresses[..] else {
-        unreachable!()
-    };
-    let args = format!(
-        "--voters n1={},n2={} --dial n1={n1},n2={n2}",
-        unused_address(),
-        unused_address()
-    );
+    let [n1, n2] = &nodes.addresses[..] else { unreachable!() };
+    let args =
+        format!("--voters n1={},n2={} --dial n1={n1},n2={n2}", unused_address(), unused_address());
     let _first = nodes.serve(current(), 0, &format!("{args} --listen {n1}"));
     let runtime = runtime();
     let builder = ringwood_net::client::Client::builder().endpoints(&nodes.addresses);
@@ -179,10 +150,7 @@ fn a_client_finds_a_node_that_starts_late_behind_a_forwarded_port() {
 
 #[test]
 fn a_peer_is_found_once_its_name_resolves_even_among_dead_addresses() {
-    if !Command::new("unshare")
-        .args(["-rm", "true"])
-        .status()
-        .is_ok_and(|status| status.success())
+    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success())
     {
         return skip("needs a mount namespace, for a private /etc/hosts");
     }
@@ -236,10 +204,7 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     let edited = valid.replace("address =", "adderss =");
     fs::write(&path, &edited).unwrap();
     let _served = nodes.serve_all(current(), "--retain-for b=168h");
-    assert_eq!(
-        fs::read_to_string(path.with_extension("toml.rejected")).unwrap(),
-        edited
-    );
+    assert_eq!(fs::read_to_string(path.with_extension("toml.rejected")).unwrap(), edited);
     let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
     assert_eq!(
         status["logs"][1]["retention"],
@@ -253,9 +218,8 @@ fn dev_avoids_a_temporary_directory_in_memory() {
     let mut dev = command(current(), "dev --nodes 1 --shards 1 --port 0");
     let (served, stdout) = Served::spawn(dev.env("TMPDIR", "/dev/shm"));
     let mut lines = stdout.lines();
-    let dir = lines
-        .find_map(|line| Some(line.ok()?.strip_prefix("  data in ")?.to_owned()))
-        .unwrap();
+    let dir =
+        lines.find_map(|line| Some(line.ok()?.strip_prefix("  data in ")?.to_owned())).unwrap();
     served.end();
     assert!(!dir.starts_with("/dev/shm"), "{dir}");
 }

@@ -31,17 +31,12 @@ pub(crate) fn document(args: &[&str], path: &Path, code: i32) -> Value {
 /// The JSON lines that `dump` prints for a file.
 pub(crate) fn dump(path: &Path) -> Vec<Value> {
     let text = succeed(command(current(), "dump -o json").arg(path), "");
-    text.lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 pub(crate) fn number(value: &Value) -> u64 {
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), ToString::to_string);
-    text.parse()
-        .unwrap_or_else(|_| panic!("{value} is a number"))
+    let text = value.as_str().map_or_else(|| value.to_string(), ToString::to_string);
+    text.parse().unwrap_or_else(|_| panic!("{value} is a number"))
 }
 
 pub(crate) fn flip(path: &Path, byte: u64) {
@@ -105,10 +100,7 @@ fn offline_tools_describe_a_stopped_node_and_locate_its_damage() {
     assert!(!notes.contains("not a Ringwood file"), "{notes}");
     assert_eq!(inspected["node"]["name"], "node-1");
     let log = &inspected["logs"][0];
-    assert_eq!(
-        (&log["log"], number(&log["end_offset"])),
-        (&"log-0".into(), RECORD_COUNT)
-    );
+    assert_eq!((&log["log"], number(&log["end_offset"])), (&"log-0".into(), RECORD_COUNT));
     assert_eq!(log["vote"], "node-1");
     let in_segments = number(&log["checkpoint"]["next_offset"]);
     assert!(in_segments > RECORD_COUNT / 2, "{in_segments}");
@@ -116,74 +108,39 @@ fn offline_tools_describe_a_stopped_node_and_locate_its_damage() {
     // The dump has each record once, in order.
     let records = run(&["dump", "--records", "-o", "json"], &segment);
     let text = String::from_utf8(records.stdout).unwrap();
-    let lines = text
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let offsets: Vec<u64> = lines
-        .filter(|line| line["kind"] == "record")
-        .map(|line| number(&line["offset"]))
-        .collect();
+    let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let offsets: Vec<u64> =
+        lines.filter(|line| line["kind"] == "record").map(|line| number(&line["offset"])).collect();
     assert!(offsets.into_iter().eq(0..in_segments));
 
     // Corrupt one byte of a block in the segment.
     let blocks = dump(&segment);
-    let block = blocks
-        .iter()
-        .filter(|line| line["kind"] == "block")
-        .nth(3)
-        .unwrap();
-    assert_eq!(
-        (&block["group"], &block["log"]),
-        (&1.into(), &"log-0".into())
-    );
+    let block = blocks.iter().filter(|line| line["kind"] == "block").nth(3).unwrap();
+    assert_eq!((&block["group"], &block["log"]), (&1.into(), &"log-0".into()));
     let byte = number(&block["byte"]) + 200;
     flip(&segment, byte);
     let bad = only_bad(&node);
-    assert_eq!(
-        (&bad["log"], &bad["file"]),
-        (&"log-0".into(), &"log-1/segment-00000000".into())
-    );
-    assert_eq!(
-        (&bad["byte"], number(&bad["size"])),
-        (&block["byte"], number(&block["size"]))
-    );
+    assert_eq!((&bad["log"], &bad["file"]), (&"log-0".into(), &"log-1/segment-00000000".into()));
+    assert_eq!((&bad["byte"], number(&bad["size"])), (&block["byte"], number(&block["size"])));
     for name in ["first_offset", "end_offset"] {
         assert_eq!(bad[name], block[name], "{name}");
     }
-    assert_eq!(
-        document(&["inspect"], &segment, 4)["bad"]
-            .as_array()
-            .unwrap()
-            .len(),
-        1
-    );
+    assert_eq!(document(&["inspect"], &segment, 4)["bad"].as_array().unwrap().len(), 1);
     let lines = run(&["dump"], &segment);
     let text = String::from_utf8_lossy(&lines.stdout).into_owned();
-    assert_eq!(
-        text.lines()
-            .filter(|line| line.contains("DAMAGED: "))
-            .count(),
-        1
-    );
+    assert_eq!(text.lines().filter(|line| line.contains("DAMAGED: ")).count(), 1);
     flip(&segment, byte);
 
     // Corrupt one byte of a block in the journal, in a flush that a later one records as durable.
     let items = dump(&journal);
-    let block = items
-        .iter()
-        .find(|line| line["kind"] == "block" && number(&line["first_offset"]) > 0);
+    let block =
+        items.iter().find(|line| line["kind"] == "block" && number(&line["first_offset"]) > 0);
     let block = block.unwrap();
     let byte = number(&block["byte"]) + 200;
     flip(&journal, byte);
     let bad = only_bad(&node);
-    assert_eq!(
-        (&bad["log"], &bad["file"]),
-        (&"log-0".into(), &"journal-0".into())
-    );
-    assert_eq!(
-        (&bad["byte"], &bad["first_offset"]),
-        (&block["byte"], &block["first_offset"])
-    );
+    assert_eq!((&bad["log"], &bad["file"]), (&"log-0".into(), &"journal-0".into()));
+    assert_eq!((&bad["byte"], &bad["first_offset"]), (&block["byte"], &block["first_offset"]));
     flip(&journal, byte);
 
     // Missing files, then a truncated segment.
@@ -197,11 +154,7 @@ fn offline_tools_describe_a_stopped_node_and_locate_its_damage() {
     let whole = fs::read(&segment).unwrap();
     fs::write(&segment, &whole[..whole.len() / 2]).unwrap();
     let bad = only_bad(&node);
-    assert_eq!(
-        number(&bad["end_offset"]),
-        in_segments,
-        "the damage does not reach the checkpoint"
-    );
+    assert_eq!(number(&bad["end_offset"]), in_segments, "the damage does not reach the checkpoint");
     assert!(number(&bad["byte"]) <= whole.len() as u64 / 2);
     fs::write(&segment, &whole).unwrap();
     document(&["verify"], &node, 0);
@@ -232,9 +185,7 @@ fn check_random_corruption(path: &Path, whole: &[u8]) {
             let from = draw(image.len() - 4096);
             let size = 1 + draw(4096);
             match round % 3 {
-                0 => image[from..from + size]
-                    .iter_mut()
-                    .for_each(|byte| *byte = draw(256) as u8),
+                0 => image[from..from + size].iter_mut().for_each(|byte| *byte = draw(256) as u8),
                 1 => image.copy_within(from..from + size, 0),
                 _ => image[from] ^= 1 << draw(8),
             }
@@ -244,11 +195,7 @@ fn check_random_corruption(path: &Path, whole: &[u8]) {
             succeed(command(current(), args).arg(path), "");
         }
         let output = run(&["inspect"], path);
-        assert!(
-            [0, 4].contains(&output.status.code().unwrap()),
-            "{}",
-            stderr(&output)
-        );
+        assert!([0, 4].contains(&output.status.code().unwrap()), "{}", stderr(&output));
         let node = path.parent().and_then(Path::parent).unwrap();
         document(&["verify"], node, 4);
     }
@@ -286,10 +233,7 @@ fn check_pins_and_marker(node: &Path, aside: &Path) {
         let bad = only_bad(node);
         assert_eq!((&bad["file"], number(&bad["size"])), (&name.into(), 0));
         let what = bad["what"].as_str().unwrap();
-        assert!(
-            what.starts_with("the file is missing; it records"),
-            "{what}"
-        );
+        assert!(what.starts_with("the file is missing; it records"), "{what}");
         fs::rename(aside, &path).unwrap();
         document(&["verify"], node, 0);
     }
@@ -315,9 +259,5 @@ fn check_fifos(node: &Path, aside: &Path) {
 fn a_directory_that_has_never_been_served_verifies() {
     let fleet = Fleet::init(1, "");
     let found = document(&["verify"], &fleet.dir("n1"), 0);
-    assert!(
-        found["notes"]
-            .to_string()
-            .contains("the node has never run")
-    );
+    assert!(found["notes"].to_string().contains("the node has never run"));
 }

@@ -16,10 +16,7 @@ impl Cgroup {
     fn create() -> Option<Self> {
         let own = fs::read_to_string("/proc/self/cgroup").ok()?;
         let (parent, limit) = match own.lines().find_map(|it| it.split_once(":memory:")) {
-            Some((_, path)) => (
-                format!("/sys/fs/cgroup/memory{path}"),
-                "memory.limit_in_bytes",
-            ),
+            Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
             None => ("/sys/fs/cgroup".into(), "memory.max"),
         };
         let it = Self(Path::new(&parent).join(format!("ringwood-test-{}", std::process::id())));
@@ -42,20 +39,12 @@ fn a_node_with_the_least_memory_slows_its_producers_and_reports_that() {
         return skip("needs a memory cgroup");
     };
     let (mut fleet, http) = (Fleet::init(1, "--logs first --shards 1"), unused_address());
-    fleet.fails(
-        5,
-        "serve n1 --memory 600MiB",
-        &format!("at least {MEMORY_MIB}MiB"),
-    );
+    fleet.fails(5, "serve n1 --memory 600MiB", &format!("at least {MEMORY_MIB}MiB"));
     // No hard link reaches another file system, so the node must copy its records.
     let elsewhere = tempfile::tempdir_in("/dev/shm").unwrap();
     std::os::unix::fs::symlink(&elsewhere, fleet.dir("n1").join("shared")).unwrap();
     fleet.serve("n1", &format!("--memory {MEMORY_MIB}MiB --http {http}"));
-    fs::write(
-        cgroup.0.join("cgroup.procs"),
-        fleet.running["n1"].0.id().to_string(),
-    )
-    .unwrap();
+    fs::write(cgroup.0.join("cgroup.procs"), fleet.running["n1"].0.id().to_string()).unwrap();
     fleet.await_health();
     eventually("status shows the backpressure", || {
         let report = fleet.json("bench --closed --concurrency 1024 --logs 500 --payload 32KiB --warmup 0s --duration 2s");

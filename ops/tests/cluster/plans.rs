@@ -17,22 +17,10 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     let fleet = Fleet::start(1, "--logs a");
     fleet.run("append a --count 100 --size 1000");
     let alter = "log alter a --dry-run --retain";
-    assert_says(
-        &fleet,
-        &format!("{alter}-size 10"),
-        "delete about 99 of the 100 records now",
-    );
+    assert_says(&fleet, &format!("{alter}-size 10"), "delete about 99 of the 100 records now");
     assert_says(&fleet, &format!("{alter}-size 10"), "only 10 bytes");
-    assert_says(
-        &fleet,
-        &format!("{alter}-size 10GB"),
-        "delete none of the 100",
-    );
-    assert_says(
-        &fleet,
-        &format!("{alter}-for 1h"),
-        "delete up to 100 of the 100",
-    );
+    assert_says(&fleet, &format!("{alter}-size 10GB"), "delete none of the 100");
+    assert_says(&fleet, &format!("{alter}-for 1h"), "delete up to 100 of the 100");
     assert_says(&fleet, "log delete a --dry-run", "delete up to 100 records");
 
     fleet.run("lease acquire l --holder me --ttl 1h");
@@ -40,10 +28,8 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     fleet.run("topic create t -p 2");
     let join = fleet.join_args("new", "n2", &unused_address());
     let archive = fleet.dir("archive");
-    let set = format!(
-        "cluster set --heal-after 1h --archive-grace 1h --archive {}",
-        archive.display()
-    );
+    let set =
+        format!("cluster set --heal-after 1h --archive-grace 1h --archive {}", archive.display());
     for args in [
         &join,
         "init new --cluster d --node n --voters n=127.0.0.1:1",
@@ -65,11 +51,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         "backup restore-log copy a --as b",
         &set,
     ] {
-        assert_says(
-            &fleet,
-            &format!("{args} --dry-run --yes"),
-            "nothing was changed",
-        );
+        assert_says(&fleet, &format!("{args} --dry-run --yes"), "nothing was changed");
     }
     assert_says(&fleet, "lease list", "me");
     assert!(!fleet.run("user list").contains("bob"));
@@ -116,11 +98,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
 
     fleet.feed("topic produce t -p 0", "1\n2\n3\n");
     fleet.feed("topic produce t -p 1", "4\n");
-    assert_says(
-        &fleet,
-        "topic alter t -c retention.ms=1h --dry-run",
-        "delete none of the 4",
-    );
+    assert_says(&fleet, "topic alter t -c retention.ms=1h --dry-run", "delete none of the 4");
     let firsts = || fleet.column("topic describe t", "partitions", "first_offset");
     fleet.fails(5, "topic trim t --before 2 --yes", "past the end of t-1");
     fleet.fails(5, "topic trim t --all", "add --yes");
@@ -153,10 +131,7 @@ fn one_replica_moves_and_status_says_why_it_is_not_rebuilt() {
     assert!(fleet.run("log describe a").contains("\npinned: "));
     fleet.await_records("a", "kept\n");
     fleet.kill("n2");
-    for (delay, wait) in [
-        ("1h", " s for n2, "),
-        ("1s", "healing waits: there is no live"),
-    ] {
+    for (delay, wait) in [("1h", " s for n2, "), ("1s", "healing waits: there is no live")] {
         fleet.run(&format!("cluster set --replace-dead-after {delay}"));
         eventually(wait, || {
             let status = feed(&mut fleet.command("status"), b"");
@@ -186,9 +161,7 @@ fn a_chosen_profile_applies_and_a_bug_report_has_no_records_or_secrets() {
     fleet.feed("user password bob", "a-private-password");
     let command = |args: &str| {
         let mut command = fleet.command(args);
-        command
-            .env("XDG_CONFIG_HOME", fleet.dir(""))
-            .env_remove("RINGWOOD_PROFILE");
+        command.env("XDG_CONFIG_HOME", fleet.dir("")).env_remove("RINGWOOD_PROFILE");
         command
     };
     succeed(&mut command("profile save p"), "");

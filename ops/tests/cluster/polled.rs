@@ -33,9 +33,7 @@ pub(crate) fn thread_of(process: u32, prefix: &str) -> PathBuf {
     let threads = fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path());
     let name_of = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap_or_default();
-    threads
-        .find(|it| name_of(it).starts_with(prefix))
-        .expect(prefix)
+    threads.find(|it| name_of(it).starts_with(prefix)).expect(prefix)
 }
 
 /// A field of the thread's `status` file.
@@ -58,11 +56,7 @@ async fn calls_during(threads: &[PathBuf], load: impl Future<Output = ()>) -> Op
     };
     let lines = BufReader::new(strace.0.stderr.take().unwrap()).lines();
     let mut lines = lines.map(Result::unwrap);
-    for line in lines
-        .by_ref()
-        .filter(|it| it.starts_with("strace:"))
-        .take(threads.len())
-    {
+    for line in lines.by_ref().filter(|it| it.starts_with("strace:")).take(threads.len()) {
         if !line.ends_with("attached") {
             skip(format!("needs to trace a process: {line}"));
             return None;
@@ -90,10 +84,7 @@ async fn a_polled_shard_appends_without_system_calls() {
     let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
     for (args, is_polled) in [("--spin never", false), ("--spin always --poll", true)] {
         let served = nodes.serve_all(current(), args);
-        let client = Client::builder()
-            .endpoints(&nodes.addresses)
-            .connect()
-            .await;
+        let client = Client::builder().endpoints(&nodes.addresses).connect().await;
         let client = client.unwrap();
         assert!(client.append("a", "first").await.offset().is_some());
         // A new connection or a growing heap can disturb one window, but not all.
@@ -130,10 +121,7 @@ async fn an_embedded_producer_and_its_polled_shard_make_no_system_calls() {
         logs: vec!["a".into()],
     };
     ringwood_net::init(home.path(), &layout).unwrap();
-    let options = RingOptions {
-        spin: SpinMode::Always,
-        ..RingOptions::default()
-    };
+    let options = RingOptions { spin: SpinMode::Always, ..RingOptions::default() };
     let node = Node::builder(home.path()).poll(true).ring(options);
     let node = node.start().unwrap();
 
@@ -141,11 +129,7 @@ async fn an_embedded_producer_and_its_polled_shard_make_no_system_calls() {
     // The producer runs until this test drops its reference.
     let progress = Arc::downgrade(&count);
     let produce = async move {
-        let client = builder
-            .append_timeout(HANG_TIMEOUT)
-            .connect()
-            .await
-            .unwrap();
+        let client = builder.append_timeout(HANG_TIMEOUT).connect().await.unwrap();
         while let Some(count) = progress.upgrade() {
             assert!(client.append("a", "record").await.offset().is_some());
             count.fetch_add(1, Ordering::Relaxed);
@@ -154,11 +138,7 @@ async fn an_embedded_producer_and_its_polled_shard_make_no_system_calls() {
     let producer = std::thread::Builder::new().name("polled producer".into());
     let producer = producer.spawn(|| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime
-            .enable_all()
-            .event_interval(u32::MAX)
-            .build()
-            .unwrap();
+        let runtime = runtime.enable_all().event_interval(u32::MAX).build().unwrap();
         runtime.block_on(runtime.spawn(produce)).unwrap();
     });
     let load = || async {
@@ -195,10 +175,7 @@ fn a_polled_node_shows_its_parts_pins_both_threads_and_sleeps_when_idle() {
     let refused = stderr(&feed(serve.arg(&nodes.dirs[0]), b""));
     assert!(refused.contains("needs 2 different CPUs"), "{refused}");
 
-    let mut serve = command(
-        "taskset",
-        &format!("-c {first},{second} {} serve --poll", current()),
-    );
+    let mut serve = command("taskset", &format!("-c {first},{second} {} serve --poll", current()));
     skip_journal_fill(&nodes.dirs[0]);
     let mut node = Served(spawn_piped(serve.arg(&nodes.dirs[0])));
     let mut lines = BufReader::new(node.0.stderr.take().unwrap()).lines();
@@ -233,10 +210,7 @@ fn with_epoll_polled_mode_is_off_and_says_so() {
     nodes.run(current(), "append a", "record\n");
     let status = nodes.run(current(), "status", "");
     assert!(status.contains("of n1: epoll, as requested\n"), "{status}");
-    assert!(
-        status.contains("polled mode of n1: off; without "),
-        "{status}"
-    );
+    assert!(status.contains("polled mode of n1: off; without "), "{status}");
     let status: Value = serde_json::from_str(&nodes.run(current(), "status -o json", "")).unwrap();
     let inactive = &status["nodes"][0]["polled_mode"]["inactive"];
     assert_eq!(inactive["sqpoll"], "it needs io_uring");

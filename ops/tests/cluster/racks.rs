@@ -18,9 +18,7 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     for (name, number) in joining.iter().zip(4..) {
         fleet.join(name, &rack(number));
     }
-    fleet.await_overview("all have racks", |it| {
-        it.members.iter().all(|it| it.rack.is_some())
-    });
+    fleet.await_overview("all have racks", |it| it.members.iter().all(|it| it.rack.is_some()));
     fleet.change(&format!("member add {}", joining.join(" ")));
     fleet.change("node drain n3");
     let plan = fleet.run(&format!("topic create t -p {count} --wait"));
@@ -29,9 +27,7 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     fleet.change("cluster set --heal-after 1s");
     fleet.await_health();
     let load = fleet.load(&["a", "t-0", "t-1"]);
-    eventually("rack c may stop", || {
-        fleet.succeeds("node safe-to-stop --rack c")
-    });
+    eventually("rack c may stop", || fleet.succeeds("node safe-to-stop --rack c"));
     fleet.fails(5, "node safe-to-stop n2 --rack c", "no live majority");
     fleet.fails(5, "node safe-to-stop --rack d", "no node is in rack d");
 
@@ -44,16 +40,12 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     }
     let risk_count = || scrape(&http)["cluster_rack_risk_logs"];
     if count == 4 {
-        eventually("all logs and the catalog are rebuilt", || {
-            risk_count() == 10.0
-        });
+        eventually("all logs and the catalog are rebuilt", || risk_count() == 10.0);
         let metrics = get(&http, "/metrics").1;
         assert!(metrics.contains(r#"ringwood_log_rack_risk{log="t-0",rack="a"} 1"#));
         let warning = "the loss of rack a would stop @catalog, a, t-0";
         eventually("status warns", || {
-            fleet.json("status")["warnings"]
-                .to_string()
-                .contains(warning)
+            fleet.json("status")["warnings"].to_string().contains(warning)
         });
     }
 
@@ -66,11 +58,7 @@ fn a_rack_is_lost_and_returns_without_stopping_a_log_or_needing_a_command() {
     assert!(count > 4 || fleet.run("member history").contains("heal: repair racks"));
     load.finish(&fleet);
     assert_eq!(fleet.json("status")["logs_below_count"], json!([]));
-    assert!(
-        fleet.members("size_bytes")[1]
-            .as_str()
-            .is_some_and(|it| it != "0")
-    );
+    assert!(fleet.members("size_bytes")[1].as_str().is_some_and(|it| it != "0"));
 }
 
 #[test]
@@ -84,16 +72,9 @@ fn a_stopped_node_is_rebuilt_on_request_and_its_lost_log_holds_up_nothing() {
     fleet.running.remove("n3").unwrap().end();
     fleet.fails(5, "member rebuild n3 --yes", "no other node can take");
     fleet.change("member add n4");
-    fleet.fails(
-        5,
-        "member remove n3 --dry-run",
-        "no live majority for scratch-",
-    );
+    fleet.fails(5, "member remove n3 --dry-run", "no live majority for scratch-");
     let plan = fleet.change("member rebuild n3");
-    assert!(
-        plan.contains("will stay on n3, for lack of a live majority"),
-        "{plan}"
-    );
+    assert!(plan.contains("will stay on n3, for lack of a live majority"), "{plan}");
     assert_eq!(fleet.members("replicas"), [2, 2, 1, 1]);
     fleet.fails(5, "member remove n3 --yes", "ringwood log delete");
     fleet.kill("n1");
@@ -108,9 +89,7 @@ fn a_node_with_a_hung_disk_does_not_count_toward_a_majority() {
     };
     let mut fleet = Fleet::init(3, "--logs a --shards 1").with_long_timeout();
     fleet.move_to("n3", &home.path().join("node-1"));
-    ["n1", "n2", "n3"]
-        .iter()
-        .for_each(|name| fleet.serve(name, ""));
+    ["n1", "n2", "n3"].iter().for_each(|name| fleet.serve(name, ""));
     fleet.await_health();
     let _frozen = disks[0].freeze();
     // Nothing is appended, so the node has to find out by itself.

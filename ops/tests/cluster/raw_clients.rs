@@ -24,21 +24,14 @@ fn append_frame(wire: &mut Wire, group: u32, producer: u64) -> Vec<u8> {
 }
 
 fn fetch(group: u32, from: u64) -> Fetch {
-    Fetch {
-        group,
-        from,
-        size_max: 1 << 20,
-        ..Fetch::default()
-    }
+    Fetch { group, from, size_max: 1 << 20, ..Fetch::default() }
 }
 
 #[test]
 fn one_connection_reaches_every_shard_even_with_more_in_flight_than_the_queues_hold() {
     let fleet = Fleet::start(1, "--shards 3 --logs a,b");
     let mut wire = Wire::greet(&fleet.addresses["n1"]);
-    let frames: Vec<_> = (1..=40)
-        .map(|producer| append_frame(&mut wire, 2, producer))
-        .collect();
+    let frames: Vec<_> = (1..=40).map(|producer| append_frame(&mut wire, 2, producer)).collect();
     frames.iter().for_each(|frame| wire.send_bytes(frame));
     let mut committed = Vec::new();
     for _ in &frames {
@@ -100,10 +93,7 @@ fn a_node_at_its_limit_of_clients_is_not_reported_as_down() {
     fleet.await_health();
     fleet.run("leader transfer a n1 --yes");
     let (address, pid) = (&fleet.addresses["n1"], pid_of(&fleet.running["n1"].0));
-    let limit = Rlimit {
-        current: Some(200),
-        maximum: Some(200),
-    };
+    let limit = Rlimit { current: Some(200), maximum: Some(200) };
     prlimit(Some(pid), Resource::Nofile, limit).unwrap();
     let clients = Vec::from_iter((0..200).map_while(|_| Wire::try_greet(address)));
     assert!(clients.len() <= 100);
@@ -114,7 +104,5 @@ fn a_node_at_its_limit_of_clients_is_not_reported_as_down() {
     }
     // The other nodes answer, and name the leader.
     let mut append = fleet.command("append a --timeout 1s");
-    eventually("the writer is told", || {
-        stderr(&feed(&mut append, b"x\n")).contains(limit)
-    });
+    eventually("the writer is told", || stderr(&feed(&mut append, b"x\n")).contains(limit));
 }

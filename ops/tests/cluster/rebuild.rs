@@ -55,9 +55,7 @@ fn size_of(path: &Path) -> u64 {
 
 /// Waits until a file has at least `size` bytes, and returns its size.
 fn await_growth(path: &Path, size: u64) -> u64 {
-    eventually("the segment grows", || {
-        fs::metadata(path).is_ok_and(|file| file.len() >= size)
-    });
+    eventually("the segment grows", || fs::metadata(path).is_ok_and(|file| file.len() >= size));
     size_of(path)
 }
 
@@ -123,11 +121,7 @@ fn a_stopped_nodes_segments_are_rebuilt_from_running_nodes() {
         let bad = verified(&node, "", 4);
         assert_eq!(bad["sound"], false, "{what}");
         let repaired = verified(&node, &donors, 0);
-        assert_eq!(
-            files(&repaired, "mended"),
-            ["log-1/segment-00000000"],
-            "{what}"
-        );
+        assert_eq!(files(&repaired, "mended"), ["log-1/segment-00000000"], "{what}");
         assert_eq!(files(&repaired, "not_mended"), [""; 0], "{what}");
         verified(&node, "", 0);
     }
@@ -168,19 +162,14 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     fill_first_segment(&dev, home.path());
     // The second segment must reach beyond the trim, or it is deleted with the first.
     for (name, ..) in &dev.nodes {
-        let segment = |number| {
-            home.path()
-                .join(format!("{name}/log-1/segment-{number:08}"))
-        };
+        let segment = |number| home.path().join(format!("{name}/log-1/segment-{number:08}"));
         await_growth(&segment(1), 1);
         await_growth(&segment(1), 18_800 * 1024 - size_of(&segment(0)));
     }
     dev.run("log trim log-0 --before 17000");
     dev.await_status(0);
     let await_deletion = |name: &str, number: u32| {
-        let path = home
-            .path()
-            .join(format!("{name}/log-1/segment-{number:08}"));
+        let path = home.path().join(format!("{name}/log-1/segment-{number:08}"));
         eventually("the trimmed segment is deleted", || !path.exists());
     };
     // Pick the node whose first segment starts last, so that the others have all its blocks.

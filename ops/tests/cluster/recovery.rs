@@ -36,10 +36,7 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
 
     for name in ["n2", "n3"] {
         fleet.fails(5, &format!("serve {name}"), "recovered without this node");
-        assert_eq!(
-            fleet.json(&format!("inspect {name}"))["logs"][1]["end_offset"],
-            "3"
-        );
+        assert_eq!(fleet.json(&format!("inspect {name}"))["logs"][1]["end_offset"], "3");
     }
     fleet.join("n4", "");
     fleet.join("n5", "");
@@ -50,11 +47,7 @@ fn one_survivor_restarts_the_cluster_and_the_old_majority_is_shut_out() {
     fleet.await_health();
     fleet.running.clear();
     fleet.fails(5, "serve n2", "recovered without this node");
-    assert!(
-        fleet
-            .run("recover n4 --keep n5 --confirm c")
-            .contains("lose nothing: 2")
-    );
+    assert!(fleet.run("recover n4 --keep n5 --confirm c").contains("lose nothing: 2"));
     fleet.serve("n5", "");
     fleet.serve("n4", "");
     eventually("n5 follows", || {
@@ -110,18 +103,9 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     assert_eq!(fleet.run("read a -o json").lines().count(), 14000);
     let (_, lost) = plan.split_once("'ringwood log create ").expect(&plan);
     fleet.run(&format!("log create {}", lost.split_once('\'').unwrap().0));
-    assert_eq!(
-        fleet
-            .column("topic describe t", "partitions", "leader")
-            .len(),
-        8
-    );
+    assert_eq!(fleet.column("topic describe t", "partitions", "leader").len(), 8);
     fleet.running.clear();
-    assert!(
-        fleet
-            .run("recover n1 --dry-run")
-            .contains("the start: none")
-    );
+    assert!(fleet.run("recover n1 --dry-run").contains("the start: none"));
 }
 
 /// Replaces a stopped node's directory with the first state that it has set aside, as the manual says.
@@ -164,10 +148,7 @@ fn a_recovery_is_undone_with_what_the_survivors_have_set_aside() {
     fleet.kill("n1");
     fleet.feed("append b", "only on n2\n");
     eventually("n2 has the record", || {
-        fleet
-            .json("inspect n2")
-            .to_string()
-            .contains(r#""end_offset":"1""#)
+        fleet.json("inspect n2").to_string().contains(r#""end_offset":"1""#)
     });
     fleet.running.clear();
     // The second run replaces the first.
@@ -214,11 +195,7 @@ fn another_history_stops_when_one_of_its_nodes_is_reached() {
         assert_eq!(fleet.running.get_mut(name).unwrap().await_exit(), Some(5));
     }
 
-    fleet.fails(
-        5,
-        "recover n5 --keep n2,n3,n4 --lift-limits a --yes",
-        "if they started first",
-    );
+    fleet.fails(5, "recover n5 --keep n2,n3,n4 --lift-limits a --yes", "if they started first");
 }
 
 #[test]
@@ -282,22 +259,14 @@ fn a_whole_cluster_is_backed_up_and_restored() {
     let mut fleet = Fleet::start(3, "--logs a");
     fleet.run("log create kept");
     fleet.feed("append kept", "before\n");
-    std::mem::take(&mut fleet.running)
-        .into_values()
-        .for_each(ringwood_testing::Served::end);
-    succeed(
-        command("tar", "cSf backup.tar n1 n2 n3").current_dir(fleet.dir("")),
-        "",
-    );
+    std::mem::take(&mut fleet.running).into_values().for_each(ringwood_testing::Served::end);
+    succeed(command("tar", "cSf backup.tar n1 n2 n3").current_dir(fleet.dir("")), "");
     names.iter().for_each(|name| fleet.serve(name, ""));
     fleet.change("log delete kept");
     fleet.run("log create later");
 
     names.iter().for_each(|name| fleet.destroy(name));
-    succeed(
-        command("tar", "xf backup.tar").current_dir(fleet.dir("")),
-        "",
-    );
+    succeed(command("tar", "xf backup.tar").current_dir(fleet.dir("")), "");
     for name in names {
         fleet.run(&format!("verify {name}"));
         fleet.serve(name, "");
@@ -305,10 +274,7 @@ fn a_whole_cluster_is_backed_up_and_restored() {
     fleet.await_health();
     fleet.run("log create new");
     fleet.feed("append kept", "after\n");
-    assert_eq!(
-        fleet.column("log list", "logs", "name"),
-        ["a", "kept", "new"]
-    );
+    assert_eq!(fleet.column("log list", "logs", "name"), ["a", "kept", "new"]);
     assert_eq!(fleet.run("read kept"), "before\nafter\n");
 }
 

@@ -17,11 +17,7 @@ use ringwood_net::{Cluster, ClusterOptions, Layout, Node, StartError, VoterAddre
 fn offset(outcome: Outcome) -> Result<u64, &'static str> {
     use NotCommittedReason::*;
     match outcome {
-        Outcome::Committed {
-            offset,
-            term: _,
-            durability: _,
-        } => Ok(offset),
+        Outcome::Committed { offset, term: _, durability: _ } => Ok(offset),
         Outcome::NotCommitted(
             NotLeader | SequenceGap | Overloaded | DiskFull | Stopping | Transferring,
         ) => Err("retry"),
@@ -71,9 +67,8 @@ async fn an_embedded_cluster_and_its_client() -> Result<(), Box<dyn Error>> {
     assert_eq!(offset(pending.await), Ok(1));
     assert_eq!(client.end_offset("orders").await?, 2);
     assert_eq!(client.trim("orders", 1).await?, 1);
-    let fetched = client
-        .fetch("orders", 1, 1 << 20, Duration::ZERO, ReadMode::Linearizable)
-        .await?;
+    let fetched =
+        client.fetch("orders", 1, 1 << 20, Duration::ZERO, ReadMode::Linearizable).await?;
     assert_eq!(fetched.end_offset, 2);
     let record = client.tail("orders", 1).next().await?;
     assert_eq!((record.offset, &record.bytes[..]), (1, &b"second"[..]));
@@ -87,10 +82,7 @@ fn an_embedded_node() -> Result<(), Box<dyn Error>> {
     let layout = Layout {
         cluster: "shop".into(),
         node: "n1".into(),
-        voters: vec![VoterAddress {
-            name: "n1".into(),
-            address: "127.0.0.1:19499".into(),
-        }],
+        voters: vec![VoterAddress { name: "n1".into(), address: "127.0.0.1:19499".into() }],
         logs: vec!["orders".into()],
     };
     ringwood_net::init(dir.path(), &layout)?;
@@ -99,19 +91,10 @@ fn an_embedded_node() -> Result<(), Box<dyn Error>> {
         Node::builder(dir.path())
             .listen(([127, 0, 0, 1], 0).into())
             .expect_name("n1".to_owned())
-            .retain(
-                log,
-                Retention {
-                    bytes: Some(1 << 30),
-                    seconds: None,
-                },
-            )
+            .retain(log, Retention { bytes: Some(1 << 30), seconds: None })
             .start()
     };
-    assert_eq!(
-        start("other").err().as_ref().map(blame),
-        Some("configuration")
-    );
+    assert_eq!(start("other").err().as_ref().map(blame), Some("configuration"));
     let node = start("orders")?;
     assert_eq!((node.name(), node.is_running()), ("n1", true));
     assert_eq!(start("orders").err().as_ref().map(blame), Some("disk"));

@@ -53,10 +53,7 @@ impl Delayed {
     fn start(fleet: &Fleet, binary: &str, args: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         // With a long timeout, the node cannot reject the request merely because its deadline passed.
-        let args = format!(
-            "{args} --timeout 10min --endpoints {}",
-            listener.local_addr().unwrap()
-        );
+        let args = format!("{args} --timeout 10min --endpoints {}", listener.local_addr().unwrap());
         let (address, (sender, held)) = (fleet.addresses["n1"].clone(), channel());
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -64,21 +61,10 @@ impl Delayed {
                 thread::spawn(move || relay(client, &address).map(|it| sender.send(it).is_ok()));
             }
         });
-        let command = Served(
-            command(binary, &args)
-                .stdout(Stdio::null())
-                .spawn()
-                .unwrap(),
-        );
-        let (write, node, replies) = held
-            .recv_timeout(HANG_TIMEOUT)
-            .expect("the command sends a write");
-        Self {
-            command,
-            write,
-            node,
-            replies,
-        }
+        let command = Served(command(binary, &args).stdout(Stdio::null()).spawn().unwrap());
+        let (write, node, replies) =
+            held.recv_timeout(HANG_TIMEOUT).expect("the command sends a write");
+        Self { command, write, node, replies }
     }
 
     /// Waits until another node has answered the command.
@@ -94,12 +80,7 @@ impl Delayed {
     fn deliver(mut self) {
         self.node.write_all(&self.write).unwrap();
         let is_reply = |bytes: &[u8]| contains(bytes, r#"{"Ok":"#) || contains(bytes, r#"{"Err":"#);
-        while !is_reply(
-            &self
-                .replies
-                .recv_timeout(HANG_TIMEOUT)
-                .expect("the node replies"),
-        ) {}
+        while !is_reply(&self.replies.recv_timeout(HANG_TIMEOUT).expect("the node replies")) {}
     }
 }
 
@@ -109,20 +90,11 @@ async fn unrelated_requests(fleet: &Fleet, count: usize) {
     let tenure = |number| {
         let (client, name) = (client.clone(), format!("other-{number}"));
         async move {
-            let lease = client
-                .acquire_unmanaged_lease(&name, "h", Duration::from_secs(600))
-                .await;
-            client
-                .release_lease(&name, Owner::Token(lease.unwrap().token))
-                .await
-                .unwrap();
+            let lease = client.acquire_unmanaged_lease(&name, "h", Duration::from_secs(600)).await;
+            client.release_lease(&name, Owner::Token(lease.unwrap().token)).await.unwrap();
         }
     };
-    (0..count)
-        .map(tenure)
-        .collect::<JoinSet<_>>()
-        .join_all()
-        .await;
+    (0..count).map(tenure).collect::<JoinSet<_>>().join_all().await;
 }
 
 /// `client` sends the delayed requests, and `other_count` other leases come and go before they arrive.
@@ -139,9 +111,7 @@ async fn late_requests_have_no_effect(client: &str, other_count: usize) {
         (delay("lease acquire once --holder a --ttl 1h"), 0),
         (delay("lease acquire taken --holder b --ttl 1h"), 5),
     ];
-    answered
-        .iter_mut()
-        .for_each(|(it, code)| it.ends_with(*code));
+    answered.iter_mut().for_each(|(it, code)| it.ends_with(*code));
     // These commands are killed before any node executes them.
     let interrupted = [
         "log delete abandoned --yes",
@@ -166,18 +136,10 @@ async fn late_requests_have_no_effect(client: &str, other_count: usize) {
     ] {
         fleet.run(args);
     }
-    let state = || {
-        (
-            fleet.json("log list"),
-            fleet.members("state"),
-            fleet.json("lease list"),
-        )
-    };
+    let state = || (fleet.json("log list"), fleet.members("state"), fleet.json("lease list"));
     let settings = |(logs, members, leases): (serde_json::Value, _, _)| {
         let logs = logs["logs"].as_array().unwrap().iter();
-        let logs: Vec<_> = logs
-            .map(|it| (it["name"].clone(), it["retention"].clone()))
-            .collect();
+        let logs: Vec<_> = logs.map(|it| (it["name"].clone(), it["retention"].clone())).collect();
         (logs, members, leases)
     };
     let expected = settings(state());

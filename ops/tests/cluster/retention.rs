@@ -27,8 +27,7 @@ fn retention_by_age_expires_quiet_logs() {
     fleet.run("append large --count 5000 --size 1000");
     eventually("the records expire and their files are deleted", || {
         let dirs = names.map(|name| fleet.dir(name));
-        dirs.iter()
-            .all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
+        dirs.iter().all(|dir| segment_count(dir, 1) + segment_count(dir, 2) == 0)
             && [0, 1].map(|log| log_field(&fleet, log, "first_offset")) == [Some(5_000), Some(1)]
     });
 
@@ -50,11 +49,7 @@ fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     fleet.running.remove("n3").unwrap().end();
     fleet.run("append t-0 --count 135 --size 128KiB");
     let segments = |number| {
-        ["n1", "n2"].map(|it| {
-            fleet
-                .dir(&format!("{it}/log-1/segment-{number:08}"))
-                .exists()
-        })
+        ["n1", "n2"].map(|it| fleet.dir(&format!("{it}/log-1/segment-{number:08}")).exists())
     };
     eventually("segments are written", || segments(2) == [true; 2]);
     let kept = fleet.run("read t-0 --from 70");
@@ -64,9 +59,7 @@ fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     // The records that n3 needs next are trimmed everywhere.
     fleet.serve("n3", "");
     fleet.feed("append t-0", "next\n");
-    eventually("n3 leads", || {
-        fleet.succeeds("leader transfer t-0 n3 --yes")
-    });
+    eventually("n3 leads", || fleet.succeeds("leader transfer t-0 n3 --yes"));
     fleet.fails(5, "read t-0 --from 0", "--from 70");
     assert!(fleet.run("read t-0") == kept + "next\n");
 }
@@ -91,9 +84,7 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
         fleet.run(&format!("append {log} --count 100 --size 64KiB"));
     }
     // Hot logs wait for a link until the journal is idle.
-    eventually("each log has a segment", || {
-        (1..=4).all(|group| segment_count(&dir, group) > 0)
-    });
+    eventually("each log has a segment", || (1..=4).all(|group| segment_count(&dir, group) > 0));
     file_systems[0].fill();
     // A slow machine times out too, so append until the alarm confirms the cause.
     eventually("status reports the full disk", || {

@@ -35,11 +35,7 @@ pub(crate) fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> F
     fleet.run("cert init");
     for name in fleet.addresses.clone().into_keys() {
         issue_node(&fleet, &name);
-        serve(
-            &mut fleet,
-            &name,
-            &format!("--tls-cert certs/{name}.crt {serve_args}"),
-        );
+        serve(&mut fleet, &name, &format!("--tls-cert certs/{name}.crt {serve_args}"));
     }
     fleet.tls = Some("admin".into());
     fleet.await_health();
@@ -47,26 +43,15 @@ pub(crate) fn secure_fleet(count: usize, init_args: &str, serve_args: &str) -> F
 }
 
 pub(crate) fn issue_node(fleet: &Fleet, name: &str) {
-    fleet.run(&format!(
-        "cert issue --force --node {name} --host {}",
-        fleet.addresses[name]
-    ));
+    fleet.run(&format!("cert issue --force --node {name} --host {}", fleet.addresses[name]));
 }
 
 /// Starts or restarts a node, with its stderr in `NAME.log`.
 pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
-    fleet
-        .running
-        .remove(name)
-        .into_iter()
-        .for_each(ringwood_testing::Served::end);
+    fleet.running.remove(name).into_iter().for_each(ringwood_testing::Served::end);
     skip_journal_fill(&fleet.dir(name));
     let log = File::create(fleet.dir(&format!("{name}.log"))).unwrap();
-    let served = start(
-        fleet
-            .command(&format!("serve {name} --spin never {args}"))
-            .stderr(log),
-    );
+    let served = start(fleet.command(&format!("serve {name} --spin never {args}")).stderr(log));
     fleet.running.insert(name.into(), served);
 }
 
@@ -76,10 +61,7 @@ fn change_once_reachable(fleet: &Fleet, args: &str) -> String {
     let mut printed = String::new();
     eventually("the new node answers in time", || {
         let output = fleet.output(&format!("{args} --yes --wait --timeout 120s"));
-        let (is_done, error) = (
-            output.status.success(),
-            String::from_utf8_lossy(&output.stderr),
-        );
+        let (is_done, error) = (output.status.success(), String::from_utf8_lossy(&output.stderr));
         assert!(is_done || error.contains("is unreachable at"), "{error}");
         printed = String::from_utf8_lossy(&output.stdout).into();
         is_done
@@ -93,9 +75,7 @@ pub(crate) fn log_of(fleet: &Fleet, name: &str) -> String {
 
 #[track_caller]
 pub(crate) fn await_log(fleet: &Fleet, name: &str, text: &str) {
-    eventually(&format!("{name} logs {text:?}"), || {
-        log_of(fleet, name).contains(text)
-    });
+    eventually(&format!("{name} logs {text:?}"), || log_of(fleet, name).contains(text));
 }
 
 /// A TLS connection on which a test sends arbitrary frames.
@@ -110,16 +90,9 @@ impl Raw {
     fn connect(address: &str, tls: &Tls, node: &Identity) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        let (writer, assembler) = (
-            FrameWriter::new(ClusterTag::of(node.cluster)),
-            Assembler::new(TagPolicy::Learn),
-        );
-        Self {
-            stream,
-            tls: tls.connect(address).unwrap(),
-            writer,
-            assembler,
-        }
+        let (writer, assembler) =
+            (FrameWriter::new(ClusterTag::of(node.cluster)), Assembler::new(TagPolicy::Learn));
+        Self { stream, tls: tls.connect(address).unwrap(), writer, assembler }
     }
 
     /// Sends a frame, and passes the next version 1 frame to `take`.
@@ -131,9 +104,7 @@ impl Raw {
     fn send(&mut self, body: &impl Body) {
         let mut frame = BytesMut::new();
         self.writer.write(body, &mut frame);
-        self.stream
-            .write_all(&self.tls.encrypt(&[frame.freeze()]))
-            .unwrap();
+        self.stream.write_all(&self.tls.encrypt(&[frame.freeze()])).unwrap();
     }
 
     fn receive<T>(&mut self, take: impl FnOnce(Message<'_>) -> T) -> T {
@@ -147,9 +118,7 @@ impl Raw {
             }
             let size = self.stream.read(&mut buffer).unwrap();
             assert!(size > 0, "the node closed the connection");
-            self.tls
-                .decrypt(&buffer[..size], |it| self.assembler.push_copy(it))
-                .unwrap();
+            self.tls.decrypt(&buffer[..size], |it| self.assembler.push_copy(it)).unwrap();
         }
     }
 }

@@ -18,10 +18,7 @@ fn records_acknowledged_on_epoll_survive_a_kill_and_a_change_of_backend() {
     let served = nodes.serve_all(current(), "--io-backend epoll");
     nodes.run(current(), "append a", &records);
     let status = nodes.run(current(), "status", "");
-    assert!(
-        status.contains("I/O backend of n1, n2, n3: epoll, as requested"),
-        "{status}"
-    );
+    assert!(status.contains("I/O backend of n1, n2, n3: epoll, as requested"), "{status}");
     let status: Value = serde_json::from_str(&nodes.run(current(), "status -o json", "")).unwrap();
     assert_eq!(status["nodes"][0]["io_backend"], "epoll");
     assert!(nodes.run(current(), "read a", "") == records);
@@ -50,11 +47,7 @@ fn the_log_has_timestamps_and_levels_and_can_be_json() {
     let log_of = |args: &str| {
         let path = home.path().join("log");
         let mut serve = command(current(), args);
-        drop(start(
-            serve
-                .arg(&nodes.dirs[0])
-                .stderr(File::create(&path).unwrap()),
-        ));
+        drop(start(serve.arg(&nodes.dirs[0]).stderr(File::create(&path).unwrap())));
         std::fs::read_to_string(path).unwrap()
     };
     let text = log_of("serve");
@@ -66,10 +59,7 @@ fn the_log_has_timestamps_and_levels_and_can_be_json() {
     assert!(!log_of("serve --log-level warning").contains("INFO"));
 
     let lines = log_of("serve --log-format JSON");
-    let events: Vec<Value> = lines
-        .lines()
-        .map(|it| serde_json::from_str(it).unwrap())
-        .collect();
+    let events: Vec<Value> = lines.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     let shards = events.iter().find(|event| event["message"] == "shards: 1");
     assert_eq!(shards.expect(&lines)["level"], "INFO");
 

@@ -24,11 +24,7 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
     fleet.fails(2, "serve n1 --config certs/n1.toml", typo);
     fs::write(&file, "rack = 'r1'\ntls-cert = 'n1.crt'\nspin = 'always'").unwrap();
     serve(&mut fleet, "n1", "--config certs/n1.toml");
-    await_log(
-        &fleet,
-        "n1",
-        "the command line overrides 'spin' of certs/n1.toml:3",
-    );
+    await_log(&fleet, "n1", "the command line overrides 'spin' of certs/n1.toml:3");
 
     let client = |args: &str| {
         let mut command = command(current(), args);
@@ -45,35 +41,17 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
         String::from_utf8_lossy(&members).contains("r1")
     });
     succeed(client("append a").env("RINGWOOD_PROFILE", "p"), "one\n");
-    let read = succeed(
-        client("read a --profile p").env("RINGWOOD_PROFILE", "other"),
-        "",
-    );
+    let read = succeed(client("read a --profile p").env("RINGWOOD_PROFILE", "other"), "");
     assert_eq!(read, "one\n");
     fails(5, "read a --profile p --cluster other", "other");
     let mut elsewhere = client("read a --profile p --timeout 100ms");
     elsewhere.env("RINGWOOD_ENDPOINTS", "127.0.0.1:1");
     exits(&mut elsewhere, "", 3, "overrides the endpoints");
-    fails(
-        2,
-        "read a --profile q",
-        "no profile 'q'\n  fix: use one of p",
-    );
+    fails(2, "read a --profile q", "no profile 'q'\n  fix: use one of p");
     let listed = succeed(client("profile list").env("RINGWOOD_PROFILE", "p"), "");
-    assert!(
-        listed.contains("p *") && listed.contains(&address),
-        "{listed}"
-    );
-    fs::write(
-        fleet.dir("config/ringwood/profiles/p.toml"),
-        "\nendpoint = 'h'",
-    )
-    .unwrap();
-    fails(
-        2,
-        "read a --profile p",
-        "p.toml:2: unknown setting 'endpoint'",
-    );
+    assert!(listed.contains("p *") && listed.contains(&address), "{listed}");
+    fs::write(fleet.dir("config/ringwood/profiles/p.toml"), "\nendpoint = 'h'").unwrap();
+    fails(2, "read a --profile p", "p.toml:2: unknown setting 'endpoint'");
     succeed(&mut client("profile delete p"), "");
     fails(2, "read a --profile p", "no profile 'p'");
 }
@@ -114,44 +92,21 @@ fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_
         command
     };
     let other = &staging.addresses["n1"];
-    for (name, endpoints) in [
-        ("staging", other),
-        ("down", &unused_address()),
-        ("same", second),
-    ] {
+    for (name, endpoints) in [("staging", other), ("down", &unused_address()), ("same", second)] {
         let save = format!("profile save {name} --endpoints {endpoints} --cluster c");
         succeed(&mut ringwood(&save), "");
     }
     production.await_health();
     production.feed("append a", "kept\n");
     for (args, variable, cause) in [
-        (
-            "--profile staging log delete a --yes",
-            None,
-            "lead to different",
-        ),
-        (
-            "--profile down log trim a --before 1",
-            None,
-            "may lead to different",
-        ),
-        (
-            "log delete a --yes",
-            Some(("RINGWOOD_PROFILE", "staging")),
-            "lead to different",
-        ),
-        (
-            "--profile same log delete a --yes",
-            Some(("RINGWOOD_CLUSTER", "d")),
-            "names cluster d",
-        ),
+        ("--profile staging log delete a --yes", None, "lead to different"),
+        ("--profile down log trim a --before 1", None, "may lead to different"),
+        ("log delete a --yes", Some(("RINGWOOD_PROFILE", "staging")), "lead to different"),
+        ("--profile same log delete a --yes", Some(("RINGWOOD_CLUSTER", "d")), "names cluster d"),
     ] {
         exits(ringwood(args).envs(variable), "", 2, cause);
     }
-    assert_eq!(
-        succeed(&mut ringwood("--profile staging read a"), ""),
-        "kept\n"
-    );
+    assert_eq!(succeed(&mut ringwood("--profile staging read a"), ""), "kept\n");
     succeed(&mut ringwood("--profile same log delete b --yes"), "");
     let explicit = format!("--profile staging --endpoints {own} log delete c --yes");
     succeed(&mut ringwood(&explicit), "");
@@ -161,10 +116,7 @@ fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_
 #[test]
 fn a_profile_without_endpoints_does_not_choose_a_cluster_for_a_destructive_command() {
     // In a network namespace of its own, the default endpoint leads to nobody's cluster.
-    if !command("unshare", "-rn true")
-        .status()
-        .is_ok_and(|it| it.success())
-    {
+    if !command("unshare", "-rn true").status().is_ok_and(|it| it.success()) {
         return ringwood_testing::skip("needs unshare and user namespaces");
     }
     let home = tempdir();
@@ -172,10 +124,7 @@ fn a_profile_without_endpoints_does_not_choose_a_cluster_for_a_destructive_comma
         ("profile save p", 0),
         ("--profile p log delete a --yes --timeout 100ms", 2),
         ("--profile p log list --timeout 100ms", 3),
-        (
-            "--profile p log delete a --endpoints 127.0.0.1:1 --timeout 100ms",
-            3,
-        ),
+        ("--profile p log delete a --endpoints 127.0.0.1:1 --timeout 100ms", 3),
     ] {
         let mut isolated = command("unshare", "-rn");
         isolated.arg(current()).args(args.split(' '));
@@ -190,10 +139,7 @@ fn more_replicas_in_sync_than_a_majority_are_reported_as_not_honoured() {
     let mut fleet = Fleet::init(1, "--logs a");
     serve(&mut fleet, "n1", "");
     let warning = "min.insync.replicas=2 is not honoured";
-    for command in [
-        "topic create t -c min.insync.replicas=2",
-        "topic describe t",
-    ] {
+    for command in ["topic create t -c min.insync.replicas=2", "topic describe t"] {
         assert!(fleet.run(command).contains(warning), "{command}");
     }
     await_log(&fleet, "n1", &format!("topic t: {warning}"));
@@ -219,15 +165,11 @@ fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
     let dev = |args: &str| {
         let mut dev = command(current(), &format!("dev --nodes 1 --shards 1 {args}"));
         // The variable must not reach a child process.
-        dev.env("TMPDIR", base.path())
-            .env("RINGWOOD_SERVE_CONFIG", "missing");
+        dev.env("TMPDIR", base.path()).env("RINGWOOD_SERVE_CONFIG", "missing");
         dev
     };
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let failing = format!(
-        "--port 0 --http-port {}",
-        taken.local_addr().unwrap().port()
-    );
+    let failing = format!("--port 0 --http-port {}", taken.local_addr().unwrap().port());
     for (signal, args) in [(Signal::KILL, "--processes"), (Signal::TERM, "")] {
         let (running, mut stdout) = Served::spawn(&mut dev(&format!("--port 0 {args}")));
         let dir = std::iter::repeat_with(|| next_line(&mut stdout))
@@ -236,11 +178,7 @@ fn dev_deletes_its_temporary_data_however_it_ends_and_nothing_else() {
         assert!(next_line(&mut stdout).contains("to keep it, start with --dir"));
         // A failed start deletes its own directory, and leaves the running one alone.
         exits(&mut dev(&format!("{failing} --processes")), "", 5, "");
-        assert!(
-            Path::new(&dir).join("node-1").exists() && names().len() == 3,
-            "{:?}",
-            names()
-        );
+        assert!(Path::new(&dir).join("node-1").exists() && names().len() == 3, "{:?}", names());
         kill_process(pid_of(&running.0), signal).unwrap();
         eventually("the data is deleted", || names() == kept);
     }

@@ -17,11 +17,7 @@ const TEXT: &str = include_str!("../../../LICENSE");
 
 /// One field of every element of a JSON array.
 fn column(list: &Value, field: &str) -> Vec<Value> {
-    list.as_array()
-        .unwrap()
-        .iter()
-        .map(|row| row[field].clone())
-        .collect()
+    list.as_array().unwrap().iter().map(|row| row[field].clone()).collect()
 }
 
 #[test]
@@ -56,20 +52,14 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
     let nodes = Nodes::init(current(), home.path(), 2, "--shards 2 --logs a,b");
     let dir = &nodes.dirs[0];
     let tool = |args: &str, file: &str| feed(command(current(), args).arg(dir.join(file)), b"");
-    assert!(
-        tool("verify", "").status.success(),
-        "before the first start"
-    );
+    assert!(tool("verify", "").status.success(), "before the first start");
     let mut served = nodes.serve_all(current(), "--cpus none");
     let records = format!("{}\n", "x".repeat(100_000)).repeat(60);
     nodes.run(current(), "append b", &records);
     eventually("shard 1 has a segment", || {
         !json(&tool("inspect -o json", ""))["logs"][1]["checkpoint"].is_null()
     });
-    let scrub: Value = nodes
-        .run(current(), "scrub --wait -o json", "")
-        .parse()
-        .unwrap();
+    let scrub: Value = nodes.run(current(), "scrub --wait -o json", "").parse().unwrap();
     assert_eq!(column(&scrub["nodes"], "passes"), [1, 1]);
     assert!(scrub["nodes"][0]["done_bytes"].as_u64() > Some(1_000_000));
     served.remove(0).end();
@@ -86,10 +76,7 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
     bytes[500_000] ^= 1;
     fs::write(dir.join(segment), bytes).unwrap();
     assert_eq!(json(&tool("verify -o json", ""))["bad"][0]["file"], segment);
-    let repaired = json(&tool(
-        &format!("verify -o json --repair-from {}", nodes.addresses[1]),
-        "",
-    ));
+    let repaired = json(&tool(&format!("verify -o json --repair-from {}", nodes.addresses[1]), ""));
     assert_eq!(column(&repaired["mended"], "file"), [segment]);
     assert_eq!(repaired["sound"], true);
 
@@ -117,10 +104,7 @@ fn tools_cover_every_shard_and_a_lost_or_swapped_shard_is_refused() {
 fn shard_threads_are_pinned_and_a_new_client_connects_to_the_owner() {
     let fleet = Fleet::start(1, "--shards 2 --logs a,b");
     let pid = fleet.running["n1"].0.id();
-    for (shard, cpu) in ringwood_net::node::cores_for(0, 1, 2)
-        .into_iter()
-        .enumerate()
-    {
+    for (shard, cpu) in ringwood_net::node::cores_for(0, 1, 2).into_iter().enumerate() {
         let thread = thread_of(pid, &format!("shard-{shard} "));
         assert_eq!(field_of(&thread, "Cpus_allowed_list:"), cpu.to_string());
     }
@@ -146,15 +130,11 @@ fn leaders_spread_around_an_explicit_transfer() {
     let nodes = Nodes::init(current(), home.path(), 3, "--logs a,b,c,d,e,f");
     let _served = nodes.serve_all(current(), "");
     let runtime = runtime();
-    let client = runtime
-        .block_on(Client::builder().endpoints(&nodes.addresses).connect())
-        .unwrap();
+    let client = runtime.block_on(Client::builder().endpoints(&nodes.addresses).connect()).unwrap();
     let pin = || {
-        ["a", "b", "c", "d"].iter().all(|log| {
-            runtime
-                .block_on(client.transfer_leadership(log, "n2"))
-                .is_ok()
-        })
+        ["a", "b", "c", "d"]
+            .iter()
+            .all(|log| runtime.block_on(client.transfer_leadership(log, "n2")).is_ok())
     };
     // On a busy machine, an election can end a transfer's effect and delay balancing by minutes.
     let is_balanced = (0..50).any(|_| {
@@ -172,11 +152,7 @@ fn leaders_spread_around_an_explicit_transfer() {
 
 #[test]
 fn shard_counts_out_of_range_are_usage_errors() {
-    for verb in [
-        "init unused --cluster c --node n --voters n=localhost:1",
-        "dev",
-        "sim",
-    ] {
+    for verb in ["init unused --cluster c --node n --voters n=localhost:1", "dev", "sim"] {
         for count in ["0", "65", "100000", "two"] {
             let mut refused = command(current(), &format!("{verb} --shards {count}"));
             exits(&mut refused, "", 2, "expected 1 to 64 shards");

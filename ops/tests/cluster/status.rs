@@ -51,12 +51,7 @@ fn sizes_follow_appends_trims_and_compaction() {
     await_size(&fleet, "a", 3_072_000);
     fleet.run("log trim a --before 2500");
     await_size(&fleet, "a", 1_536_000);
-    for args in [
-        "status",
-        "log list",
-        "log describe a",
-        "log delete a --dry-run",
-    ] {
+    for args in ["status", "log list", "log describe a", "log delete a --dry-run"] {
         eventually(args, || fleet.run(args).contains("MiB"));
     }
     let plan = &fleet.json("log delete a empty --dry-run")["plan"];
@@ -66,20 +61,14 @@ fn sizes_follow_appends_trims_and_compaction() {
     });
 
     fleet.change("log create c --compact --max-compaction-lag 1s --min-dirty-ratio 25%");
-    assert_eq!(
-        fleet.json("log describe c")["compaction"]["min_dirty_ratio"],
-        0.25
-    );
+    assert_eq!(fleet.json("log describe c")["compaction"]["min_dirty_ratio"], 0.25);
     // Compaction would compress any text.
     let mut rng = fastrand::Rng::with_seed(1);
     let record = |number| {
         let value = STANDARD.encode(Vec::from_iter((0..10_000).map(|_| rng.u8(..))));
         format!("{{\"key\":\"{}\",\"base64\":\"{value}\"}}\n", number % 50)
     };
-    fleet.feed(
-        "append c --input json",
-        &String::from_iter((0..200).map(record)),
-    );
+    fleet.feed("append c --input json", &String::from_iter((0..200).map(record)));
     await_size(&fleet, "c", 500_000);
 }
 
@@ -117,10 +106,7 @@ fn a_dead_nodes_lag_is_true_or_unknown_and_status_fits_80_columns() {
         "{known:?}"
     );
     let page = status_page(&fleet);
-    assert!(
-        page.contains("n3 is unreachable") && page.contains("n3 absent"),
-        "{page}"
-    );
+    assert!(page.contains("n3 is unreachable") && page.contains("n3 absent"), "{page}");
     await_size(&fleet, "a", 1_024_000);
 }
 
@@ -130,10 +116,7 @@ fn a_handover_is_logged_as_information_and_a_crash_as_a_warning() {
     let path = fleet.dir("server.log");
     for name in ["n1", "n2", "n3"] {
         skip_journal_fill(&fleet.dir(name));
-        let file = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(&path);
+        let file = std::fs::File::options().create(true).append(true).open(&path);
         let mut command = fleet.command(&format!("serve {name} --spin never --no-balance"));
         let served = start(command.stderr(file.unwrap()));
         fleet.running.insert(name.into(), served);
@@ -141,8 +124,7 @@ fn a_handover_is_logged_as_information_and_a_crash_as_a_warning() {
     fleet.await_health();
     let has_line = |level: &str, text: &str| {
         let log = std::fs::read_to_string(&path).unwrap();
-        log.lines()
-            .any(|it| it.contains(level) && it.contains(text))
+        log.lines().any(|it| it.contains(level) && it.contains(text))
     };
     for name in ["n1", "n2"] {
         fleet.change(&format!("leader transfer a {name}"));

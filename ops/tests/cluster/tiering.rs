@@ -38,10 +38,7 @@ impl Outage {
 
 impl Drop for Outage {
     fn drop(&mut self) {
-        let (away, flags) = (
-            self.0.with_extension("away"),
-            rustix::fs::RenameFlags::EXCHANGE,
-        );
+        let (away, flags) = (self.0.with_extension("away"), rustix::fs::RenameFlags::EXCHANGE);
         _ = rustix::fs::renameat_with(rustix::fs::CWD, &away, rustix::fs::CWD, &self.0, flags);
         _ = std::fs::remove_file(away);
     }
@@ -69,25 +66,16 @@ pub(crate) fn roll_back(dir: &Path, snapshot: &Path) {
 }
 
 pub(crate) fn await_waiting_deletions(fleet: &Fleet) {
-    fleet.await_overview("deletions wait", |it| {
-        it.archive_waiting.is_some_and(|it| it.1 > 0)
-    });
+    fleet.await_overview("deletions wait", |it| it.archive_waiting.is_some_and(|it| it.1 > 0));
 }
 
 #[track_caller]
 fn await_failure(fleet: &Fleet, args: &str, cause: &str) {
-    eventually(cause, || {
-        stderr(&fleet.output(&format!("{args} --timeout 1s"))).contains(cause)
-    });
+    eventually(cause, || stderr(&fleet.output(&format!("{args} --timeout 1s"))).contains(cause));
 }
 
 fn objects(location: &dyn Location, root: &str) -> Vec<String> {
-    Vec::from_iter(
-        location
-            .list(root)
-            .into_iter()
-            .filter(|it| it.contains("/logs/")),
-    )
+    Vec::from_iter(location.list(root).into_iter().filter(|it| it.contains("/logs/")))
 }
 
 fn serve(fleet: &mut Fleet, name: &str, s3: &S3) {
@@ -205,18 +193,14 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     });
     eventually("n4 leads", || fleet.succeeds("leader transfer a n4 --yes"));
     assert!(fleet.run("read a") == expected);
-    assert!(fleet.dir("n4").list("log-1").iter().all(|it| {
+    assert!(
         fleet
             .dir("n4")
-            .join(it)
-            .metadata()
-            .is_ok_and(|it| it.len() < 1 << 20)
-    }));
-    assert!(
-        fleet.run("log list").contains("0B local, 6"),
-        "{}",
-        fleet.run("log list")
+            .list("log-1")
+            .iter()
+            .all(|it| { fleet.dir("n4").join(it).metadata().is_ok_and(|it| it.len() < 1 << 20) })
     );
+    assert!(fleet.run("log list").contains("0B local, 6"), "{}", fleet.run("log list"));
 
     fleet.run("log alter a --retain-size 1KB --retain-for 1s");
     eventually("the objects expire", || objects(&s3, "").is_empty());
@@ -261,26 +245,17 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.serve("n1", "");
     fleet.fails(5, "log alter a --tier", "no archive");
     fleet.fails(2, "cluster set --archive archive", "relative");
-    fleet.fails(
-        5,
-        "cluster set --archive /dev/null/x",
-        "n1 cannot use the archive",
-    );
+    fleet.fails(5, "cluster set --archive /dev/null/x", "n1 cannot use the archive");
     eventually("the probe passes", || fleet.succeeds(&set));
     fleet.run(&format!("log alter a b {TIERED}"));
     fleet.fails(5, "log alter a --compact", "both tiered and compacted");
     fleet.fails(5, &format!("{set}other"), "is uploading");
     let archive_line = |fleet: &Fleet, log: &str, line: &str| {
-        fleet.feed(
-            &format!("append {log} --timestamp {line}h"),
-            &format!("{line}\n"),
-        );
+        fleet.feed(&format!("append {log} --timestamp {line}h"), &format!("{line}\n"));
         fleet.await_eviction(log);
     };
     fleet.feed("append b", "b\n");
-    ["9", "6", "3"]
-        .into_iter()
-        .for_each(|line| archive_line(&fleet, "a", line));
+    ["9", "6", "3"].into_iter().for_each(|line| archive_line(&fleet, "a", line));
     assert_eq!(fleet.run("read a --since 7h"), "6\n3\n");
     for old in ["0.1.0", "0.1.2"].into_iter().filter_map(release) {
         fleet.binary = old;
@@ -307,10 +282,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     let mut restored = Fleet::restore(&fleet.dir("backup").url(), &[unused_address()], "--defer a");
     restored.serve("n1", "");
     restored.await_health();
-    restored.run(&format!(
-        "backup restore-log {} a",
-        fleet.dir("backup").url()
-    ));
+    restored.run(&format!("backup restore-log {} a", fleet.dir("backup").url()));
     eventually("the probe passes", || restored.succeeds(&set));
     restored.await_eviction("a");
     assert_eq!(restored.run("read a"), "9\n6\n3\n2\n");
@@ -327,9 +299,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     assert_eq!(objects(&archive, "."), own);
     fleet.run("cluster set --take-over-archive --yes");
     fleet.await_eviction("a");
-    eventually("the garbage is deleted", || {
-        objects(&archive, ".").len() == 3
-    });
+    eventually("the garbage is deleted", || objects(&archive, ".").len() == 3);
 
     // The archive moves only to a whole copy.
     fleet.run("log alter a --tier=off");

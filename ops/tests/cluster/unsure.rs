@@ -78,10 +78,7 @@ fn killed_without_last(home: &Path, lost_count: usize) -> (Dev, Vec<PathBuf>) {
         // Start over after a late election: votes have a backup copy, so their flush is not lost.
         if places(&journal, "hard-state").last() > lost.first() || !is_marked_durable(dir) {
             drop(dev);
-            assert!(
-                !home.ends_with("retry/retry/retry"),
-                "the journals never settle"
-            );
+            assert!(!home.ends_with("retry/retry/retry"), "the journals never settle");
             return killed_without_last(&home.join("retry"), lost_count);
         }
         for flush in lost {

@@ -21,9 +21,7 @@ fn source(path: &str) -> PathBuf {
 /// Finds a program on the PATH. Skips the test and returns `None` if it is missing.
 fn tool(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
-        .map(|dir| dir.join(name))
-        .find(|it| it.is_file());
+    let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|it| it.is_file());
     if found.is_none() {
         skip(format!("needs {name}"));
     }
@@ -49,10 +47,7 @@ impl Cluster {
     }
 
     fn serve(&mut self, number: usize) {
-        let args = format!(
-            "--http {} --http-host metrics.example.com",
-            self.http[number - 1]
-        );
+        let args = format!("--http {} --http-host metrics.example.com", self.http[number - 1]);
         self.fleet.serve(&format!("n{number}"), &args);
     }
 
@@ -61,9 +56,7 @@ impl Cluster {
         let running = (1..)
             .zip(&self.http)
             .filter(|(it, _)| self.fleet.running.contains_key(&format!("n{it}")));
-        running
-            .filter_map(|(_, address)| scrape(address).remove(series))
-            .sum()
+        running.filter_map(|(_, address)| scrape(address).remove(series)).sum()
     }
 }
 

@@ -49,11 +49,7 @@ impl Workload {
     async fn append(self, endpoints: Vec<String>, offsets: Range<u64>) {
         let builder = Client::builder().endpoints(endpoints);
         let builder = builder.append_timeout(2 * HANG_TIMEOUT);
-        let client = builder
-            .request_timeout(HANG_TIMEOUT)
-            .connect()
-            .await
-            .unwrap();
+        let client = builder.request_timeout(HANG_TIMEOUT).connect().await.unwrap();
         let mut pending = VecDeque::new();
         for offset in offsets.clone() {
             for log in 0..self.log_count {
@@ -140,9 +136,7 @@ impl Campaign {
         }
         std::thread::sleep(delay);
         let disks = self.disks.as_ref().filter(|_| cuts_power);
-        let disks = disks.map_or(Vec::new(), |all| {
-            victims.iter().map(|at| &all[*at]).collect()
-        });
+        let disks = disks.map_or(Vec::new(), |all| victims.iter().map(|at| &all[*at]).collect());
         disks.iter().for_each(|disk| disk.cut_power().unwrap());
         victims.iter().for_each(|at| self.served[*at] = None);
         disks.iter().for_each(|disk| disk.restore_power());
@@ -206,11 +200,7 @@ impl Campaign {
     fn trim_logs(&self, logs: Range<u32>) {
         block_on(async {
             let builder = Client::builder().endpoints(self.nodes.addresses.clone());
-            let client = builder
-                .request_timeout(HANG_TIMEOUT)
-                .connect()
-                .await
-                .unwrap();
+            let client = builder.request_timeout(HANG_TIMEOUT).connect().await.unwrap();
             let mut trims = tokio::task::JoinSet::new();
             for log in logs {
                 let (client, end) = (client.clone(), self.offsets.end);
@@ -321,9 +311,7 @@ fn a_hot_log_keeps_its_journal_files_as_segments() {
     campaign.repair(".journal");
     // The newest shared file is usually still a journal file.
     campaign.cycle(&[], Duration::ZERO, false);
-    campaign.damage(".journal", |file| {
-        _ = succeed(command("truncate", "-s 1M").arg(file), "")
-    });
+    campaign.damage(".journal", |file| _ = succeed(command("truncate", "-s 1M").arg(file), ""));
     campaign.start(2);
     campaign.check(2);
     campaign.trim();
@@ -374,12 +362,8 @@ fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
     let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {
         return;
     };
-    let workload = Workload {
-        log_count: 100,
-        record_size: 32 << 10,
-        record_count: 106,
-        watched: "shared",
-    };
+    let workload =
+        Workload { log_count: 100, record_size: 32 << 10, record_count: 106, watched: "shared" };
     let mut campaign = Campaign::new(home, Some(disks), 1, workload);
     // An idle journal is copied, and a busy machine may pause the load for that long.
     let is_shared = (0..DAMAGE_ATTEMPTS).any(|_| {
@@ -392,10 +376,7 @@ fn a_hundred_logs_are_written_once_and_a_trim_frees_their_full_disk() {
     assert!(is_shared, "the records are copied into segments");
 
     // The only copies of the records outlast a start without their tables.
-    let (shared, away) = (
-        campaign.stop(0).join("shared"),
-        campaign.home.path().join("away"),
-    );
+    let (shared, away) = (campaign.stop(0).join("shared"), campaign.home.path().join("away"));
     std::fs::create_dir(&away).unwrap();
     let tables = campaign.files(0, ".table");
     let spans = dump(&tables[0]);
@@ -440,16 +421,9 @@ fn the_next_replacement_file_is_filled_once_the_journal_is_copied() {
         rustix::fs::seek(file, SeekFrom::Hole(0)).unwrap()
     };
     let unwritten = written_size("journal-2.next");
-    let burst = Workload {
-        log_count: 1,
-        record_size: 64 << 10,
-        record_count: 400,
-        watched: "",
-    };
+    let burst = Workload { log_count: 1, record_size: 64 << 10, record_count: 400, watched: "" };
     block_on(burst.append(nodes.addresses.clone(), 0..burst.record_count));
-    eventually("the replacement is filled", || {
-        written_size("journal-1.next") == JOURNAL_FILE_SIZE
-    });
+    eventually("the replacement is filled", || written_size("journal-1.next") == JOURNAL_FILE_SIZE);
     assert_eq!(written_size("journal-2.next"), unwritten);
 }
 

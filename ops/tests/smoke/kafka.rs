@@ -34,10 +34,7 @@ fn a_member_of_a_group_gets_the_partition_and_commits_an_offset() {
     (member.id, member.generation) = (joined.member_id.unwrap(), joined.member_epoch);
     member.commit(9, "t", 1).unwrap();
     let partition = &fleet.json("consumer describe g")["partitions"][0];
-    assert!(
-        partition["member"] == "m" && partition["lag"] == "2",
-        "{partition}"
-    );
+    assert!(partition["member"] == "m" && partition["lag"] == "2", "{partition}");
 }
 
 #[test]

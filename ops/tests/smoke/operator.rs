@@ -34,10 +34,7 @@ fn a_user_with_a_certificate_may_do_only_what_is_granted() {
     let mut fleet = Fleet::init(1, "--logs a --shards 1").with_long_timeout();
     fleet.run("cert init");
     fleet.run("cert issue --user bob");
-    fleet.run(&format!(
-        "cert issue --node n1 --host {}",
-        fleet.addresses["n1"]
-    ));
+    fleet.run(&format!("cert issue --node n1 --host {}", fleet.addresses["n1"]));
     fleet.serve("n1", "--tls-cert certs/n1.crt");
     fleet.tls = Some("admin".into());
     fleet.await_health();
@@ -53,9 +50,7 @@ fn metrics_count_appends_and_the_console_is_served() {
     let http = unused_address();
     let fleet = start(1, &format!("--http {http}"));
     fleet.run("append a --count 500");
-    eventually("the appends are counted", || {
-        scrape(&http)["appended_records_total"] >= 500.0
-    });
+    eventually("the appends are counted", || scrape(&http)["appended_records_total"] >= 500.0);
     let (status, page) = get(&http, "/");
     assert!(status == 200 && page.contains("<title>"), "{page}");
 }
@@ -65,8 +60,5 @@ fn bench_reports_the_appends_that_it_stored() {
     let fleet = start(1, "");
     let report = fleet.json("bench --log a --rate 100 --warmup 0s --duration 500ms");
     let stored = fleet.run("read a -o json").lines().count();
-    assert!(
-        stored > 0 && report["acked"] == stored,
-        "{stored}: {report}"
-    );
+    assert!(stored > 0 && report["acked"] == stored, "{stored}: {report}");
 }

@@ -22,17 +22,11 @@ fn the_commands_print_what_the_readme_shows_and_a_debug_build_says_so() {
     for step in session.split("$ ") {
         let (line, expected) = step.split_once('\n').unwrap();
         let mut shell = command("sh", "-c");
-        shell
-            .arg(line.replace("target/debug/ringwood", "\"$0\" --timeout 60s"))
-            .arg(current());
+        shell.arg(line.replace("target/debug/ringwood", "\"$0\" --timeout 60s")).arg(current());
         shell.env("RINGWOOD_ENDPOINTS", ready.strip_prefix("ready ").unwrap());
         // A busy machine can need several elections.
         let parts = |text: &str| {
-            Vec::from_iter(
-                text.split(", ")
-                    .filter(|it| !it.starts_with("term "))
-                    .map(String::from),
-            )
+            Vec::from_iter(text.split(", ").filter(|it| !it.starts_with("term ")).map(String::from))
         };
         assert_eq!(parts(&succeed(&mut shell, "")), parts(expected), "{line}");
     }

@@ -41,16 +41,10 @@ fn two_shards_on_epoll_keep_large_records_that_the_offline_tools_verify() {
 #[test]
 fn a_lease_has_one_holder_whose_token_fences_the_former_one() {
     let fleet = start(1, "");
-    assert_eq!(
-        fleet.json("lease acquire job --holder old --ttl 1h")["token"],
-        "1"
-    );
+    assert_eq!(fleet.json("lease acquire job --holder old --ttl 1h")["token"], "1");
     fleet.fails(5, "lease acquire job --holder new", "held by old");
     fleet.run("lease release job --token 1");
-    assert_eq!(
-        fleet.json("lease acquire job --holder new --ttl 1h")["token"],
-        "2"
-    );
+    assert_eq!(fleet.json("lease acquire job --holder new --ttl 1h")["token"], "2");
     fleet.feed("append a --fence 2 --if-end 0", "new\n");
     fleet.fails(5, "append a --fence 1 --count 1", "token");
     assert_eq!(fleet.run("read a"), "new\n");

@@ -65,12 +65,7 @@ struct Patterns {
 }
 
 impl Kind {
-    pub const LIST: [Self; 4] = [
-        Self::Topic,
-        Self::Group,
-        Self::Cluster,
-        Self::TransactionalId,
-    ];
+    pub const LIST: [Self; 4] = [Self::Topic, Self::Group, Self::Cluster, Self::TransactionalId];
 }
 
 impl Operation {
@@ -127,11 +122,7 @@ impl Patterns {
             return true;
         }
         // Any further prefix of the name is also a proper prefix of the nearest entry before it.
-        let before = |end| {
-            self.prefixed
-                .range::<str, _>((Unbounded, Included(end)))
-                .next_back()
-        };
+        let before = |end| self.prefixed.range::<str, _>((Unbounded, Included(end))).next_back();
         let mut rest = name;
         while let Some((prefix, allowed)) = before(rest).filter(|it| !it.0.is_empty()) {
             let pairs = prefix.bytes().zip(rest.bytes());
@@ -147,8 +138,7 @@ impl Patterns {
     fn iter(&self) -> impl Iterator<Item = (&str, bool, u16)> {
         let maps = [(&self.literal, false), (&self.prefixed, true)].into_iter();
         maps.flat_map(|(map, is_prefix)| {
-            map.iter()
-                .map(move |(name, bits)| (&**name, is_prefix, *bits))
+            map.iter().map(move |(name, bits)| (&**name, is_prefix, *bits))
         })
     }
 }
@@ -185,16 +175,8 @@ impl Acls {
     fn iter<'a>(&'a self, user: &'a str) -> impl Iterator<Item = Acl<&'a str>> {
         self.0.iter().flat_map(move |(&kind, patterns)| {
             patterns.iter().flat_map(move |(name, is_prefix, bits)| {
-                let operations = Operation::LIST
-                    .into_iter()
-                    .filter(move |it| bits & it.bit() != 0);
-                operations.map(move |operation| Acl {
-                    user,
-                    kind,
-                    name,
-                    is_prefix,
-                    operation,
-                })
+                let operations = Operation::LIST.into_iter().filter(move |it| bits & it.bit() != 0);
+                operations.map(move |operation| Acl { user, kind, name, is_prefix, operation })
             })
         })
     }
@@ -231,9 +213,7 @@ impl Policy {
         name: &str,
     ) -> bool {
         self.test_user(principal, |user| {
-            user.grants
-                .iter()
-                .any(|it| it.permits(operation, kind, name))
+            user.grants.iter().any(|it| it.permits(operation, kind, name))
                 || self.any_patterns(user, kind, |it| it.allow(operation.allowed_by(), name))
         })
     }
@@ -264,13 +244,8 @@ impl Policy {
     /// Whether an ACL allows writing to some topic.
     #[must_use]
     pub fn permits_some_write(&self, principal: &Principal) -> bool {
-        let writes = |it: &Patterns| {
-            it.iter()
-                .any(|it| it.2 & Operation::Write.allowed_by() != 0)
-        };
-        self.test_user(principal, |user| {
-            self.any_patterns(user, Kind::Topic, writes)
-        })
+        let writes = |it: &Patterns| it.iter().any(|it| it.2 & Operation::Write.allowed_by() != 0);
+        self.test_user(principal, |user| self.any_patterns(user, Kind::Topic, writes))
     }
 
     /// Whether any grant or ACL applies to the principal, who may then use the Kafka port.

@@ -10,11 +10,7 @@ impl Policy {
     /// Checks a request, and returns for whom it is made.
     pub fn authorise(&self, sender: Principal, request: &Request) -> Result<Principal, Refusal> {
         let principal = match request {
-            Request::Apply {
-                on_behalf_of: Some(user),
-                change,
-                ..
-            } => {
+            Request::Apply { on_behalf_of: Some(user), change, .. } => {
                 self.check(&sender, Need::Node)?;
                 let user = Principal::User(user.clone());
                 if self.permits_change(&user, change) {
@@ -54,9 +50,9 @@ impl Policy {
             Change::AlterLogs(logs, _) | Change::AlterTopic(logs, ..) => {
                 on_partitions(logs, &|topic, _| on_topic(AlterConfigs, topic))
             }
-            Change::DeleteLogs(logs) => on_partitions(logs, &|topic, _| {
-                on_topic(Delete, topic) || on_cluster(Delete)
-            }),
+            Change::DeleteLogs(logs) => {
+                on_partitions(logs, &|topic, _| on_topic(Delete, topic) || on_cluster(Delete))
+            }
             Change::Reassign(_) => on_cluster(Alter),
             Change::LimitMoveRate(_) | Change::ThrottleMoves(_) => on_cluster(AlterConfigs),
             Change::Access(changes) if !changes.is_empty() => changes.iter().all(|it| match it {
@@ -86,9 +82,7 @@ impl Policy {
     /// Removes the history, unless the principal is an administrator.
     pub fn redact(&self, principal: &Principal, overview: &mut Overview) {
         if !self.allows(principal, Need::Admin) {
-            overview
-                .operations
-                .retain(|it| it.state == OperationState::Running);
+            overview.operations.retain(|it| it.state == OperationState::Running);
             overview.is_history_hidden = true;
         }
     }
@@ -154,12 +148,8 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::CreateTopic(names, ..)
         | Change::CreateAssigned(names, ..)
         | Change::AlterTopic(names, ..) => {
-            let needs = names
-                .iter()
-                .map(|name| Need::On(Right::Admin, Resource::Log, name));
-            needs
-                .chain(names.is_empty().then_some(Need::Admin))
-                .collect()
+            let needs = names.iter().map(|name| Need::On(Right::Admin, Resource::Log, name));
+            needs.chain(names.is_empty().then_some(Need::Admin)).collect()
         }
         Change::AddMembers(_)
         | Change::RemoveMembers(_)

@@ -68,9 +68,7 @@ impl FromStr for CertificateId {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let number = u128::from_str_radix(text, 16).ok();
         let number = number.filter(|_| text.len() == 32 && !text.starts_with('+'));
-        number
-            .map(Self)
-            .ok_or("a certificate's id has 32 hexadecimal digits")
+        number.map(Self).ok_or("a certificate's id has 32 hexadecimal digits")
     }
 }
 

@@ -81,22 +81,12 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 /// Checks all verifiers that a user is to have.
 pub(in crate::catalog) fn check_verifiers(verifiers: &[Verifier]) -> Result<(), Refusal> {
     let is_valid = |it: &Verifier| {
-        let fields = [
-            it.mechanism.as_bytes(),
-            &it.salt,
-            &it.stored_key,
-            &it.server_key,
-        ];
+        let fields = [it.mechanism.as_bytes(), &it.salt, &it.stored_key, &it.server_key];
         it.iterations > 0
-            && fields
-                .iter()
-                .all(|it| (1..=VERIFIER_FIELD_SIZE_MAX).contains(&it.len()))
+            && fields.iter().all(|it| (1..=VERIFIER_FIELD_SIZE_MAX).contains(&it.len()))
     };
     if verifiers.len() > VERIFIER_COUNT_MAX || !verifiers.iter().all(is_valid) {
-        return invalid(
-            "the password verifier is malformed",
-            "use 'ringwood user password'",
-        );
+        return invalid("the password verifier is malformed", "use 'ringwood user password'");
     }
     Ok(())
 }
@@ -139,24 +129,18 @@ impl AccessChange {
                 "ACLs do not apply to clients without a login, which have all rights",
                 "make the listener require a login",
             ),
-            Self::AddAcl(acl) if acl.kind == Kind::Cluster && acl.name != CLUSTER_NAME => invalid(
-                "the ACL names another cluster",
-                format!("use the name {CLUSTER_NAME}"),
-            ),
+            Self::AddAcl(acl) if acl.kind == Kind::Cluster && acl.name != CLUSTER_NAME => {
+                invalid("the ACL names another cluster", format!("use the name {CLUSTER_NAME}"))
+            }
             Self::AddAcl(acl) | Self::RemoveAcl(acl) => check_name(&acl.name),
-            Self::SetVerifier {
-                mechanism,
-                verifier: Some(it),
-                ..
-            } if it.mechanism != *mechanism => {
+            Self::SetVerifier { mechanism, verifier: Some(it), .. }
+                if it.mechanism != *mechanism =>
+            {
                 invalid("the verifier is for another mechanism", "name its own")
             }
-            Self::SetVerifier {
-                user,
-                mechanism,
-                verifier,
-                ..
-            } => check_name(mechanism).and(check_password(user, verifier.as_slice())),
+            Self::SetVerifier { user, mechanism, verifier, .. } => {
+                check_name(mechanism).and(check_password(user, verifier.as_slice()))
+            }
             Self::RevokeCertificate(_) => Ok(()),
             Self::SetQuota { rate: Some(0), .. } => {
                 invalid("the rate is zero", "give at least 1 byte per second")
@@ -180,19 +164,11 @@ impl Policy {
         let mut after = self.clone();
         for change in changes {
             change.validate()?;
-            if let AccessChange::SetVerifier {
-                user,
-                is_delegated: true,
-                ..
-            } = change
+            if let AccessChange::SetVerifier { user, is_delegated: true, .. } = change
                 && self.users.get(user).is_some_and(|it| !it.grants.is_empty())
             {
                 let fix = "only an administrator of the cluster may change its password";
-                return Err(Refusal::new(
-                    Check::Denied,
-                    format!("user {user} has grants"),
-                    fix,
-                ));
+                return Err(Refusal::new(Check::Denied, format!("user {user} has grants"), fix));
             }
             after.change(change);
         }
@@ -201,11 +177,7 @@ impl Policy {
                 return Ok(());
             }
             let reason = format!("{owner} would have {count} {what}, and the limit is {max}");
-            Err(Refusal::new(
-                Check::Limit,
-                reason,
-                "delete those that are not needed",
-            ))
+            Err(Refusal::new(Check::Limit, reason, "delete those that are not needed"))
         };
         let mut total = 0;
         for (name, user) in &after.users {
@@ -215,12 +187,7 @@ impl Policy {
             total += size;
         }
         let revoked = after.revoked_certificates.len();
-        limit(
-            "the cluster",
-            revoked,
-            "revoked certificates",
-            REVOKED_COUNT_MAX,
-        )?;
+        limit("the cluster", revoked, "revoked certificates", REVOKED_COUNT_MAX)?;
         limit("the cluster", total, "bytes of ACLs", ACLS_SIZE_MAX)?;
         limit("the cluster", after.users.len(), "users", USER_COUNT_MAX)?;
         limit("the cluster", after.quotas.len(), "quotas", QUOTA_COUNT_MAX)
@@ -231,32 +198,24 @@ impl Policy {
         match change {
             AccessChange::AddAcl(acl) | AccessChange::RemoveAcl(acl) => {
                 let is_present = matches!(change, AccessChange::AddAcl(_));
-                self.alter_user(&acl.user, |it| {
-                    Arc::make_mut(&mut it.acls).set(acl, is_present)
-                });
+                self.alter_user(&acl.user, |it| Arc::make_mut(&mut it.acls).set(acl, is_present));
             }
-            AccessChange::SetVerifier {
-                user,
-                mechanism,
-                verifier,
-                is_delegated,
-            } => self.alter_user(user, |user| {
-                if verifier.is_some() && std::mem::take(&mut user.has_one_password) {
-                    user.verifiers.clear();
-                }
-                user.verifiers.retain(|it| it.mechanism != *mechanism);
-                user.verifiers.extend(verifier.clone());
-                if *is_delegated && verifier.is_some() {
-                    user.delegated.insert(mechanism.clone());
-                } else if user.delegated.remove(mechanism) {
-                    user.serial = next_serial;
-                }
-            }),
-            AccessChange::SetQuota {
-                entity,
-                direction,
-                rate,
-            } => self.set_quota(entity, *direction, *rate),
+            AccessChange::SetVerifier { user, mechanism, verifier, is_delegated } => self
+                .alter_user(user, |user| {
+                    if verifier.is_some() && std::mem::take(&mut user.has_one_password) {
+                        user.verifiers.clear();
+                    }
+                    user.verifiers.retain(|it| it.mechanism != *mechanism);
+                    user.verifiers.extend(verifier.clone());
+                    if *is_delegated && verifier.is_some() {
+                        user.delegated.insert(mechanism.clone());
+                    } else if user.delegated.remove(mechanism) {
+                        user.serial = next_serial;
+                    }
+                }),
+            AccessChange::SetQuota { entity, direction, rate } => {
+                self.set_quota(entity, *direction, *rate)
+            }
             AccessChange::RevokeCertificate(id) => {
                 Arc::make_mut(&mut self.revoked_certificates).insert(*id);
             }
@@ -264,10 +223,7 @@ impl Policy {
     }
 
     fn alter_user(&mut self, name: &str, alter: impl FnOnce(&mut User)) {
-        let mut user = self
-            .users
-            .remove(name)
-            .unwrap_or_else(|| User::new(self.last_serial + 1));
+        let mut user = self.users.remove(name).unwrap_or_else(|| User::new(self.last_serial + 1));
         alter(&mut user);
         let is_empty = user.grants.is_empty() && user.verifiers.is_empty() && user.acls.is_empty();
         self.set_user(name.into(), (!is_empty).then_some(user));
@@ -290,20 +246,11 @@ impl fmt::Display for AccessChange {
             Self::RevokeCertificate(id) => write!(f, "revoke certificate {id}"),
             Self::AddAcl(acl) => write!(f, "add an ACL for {}: {acl}", acl.user),
             Self::RemoveAcl(acl) => write!(f, "remove an ACL of {}: {acl}", acl.user),
-            Self::SetVerifier {
-                user,
-                mechanism,
-                verifier,
-                ..
-            } => {
+            Self::SetVerifier { user, mechanism, verifier, .. } => {
                 let verb = if verifier.is_some() { "set" } else { "remove" };
                 write!(f, "{verb} the {mechanism} password of {user}")
             }
-            Self::SetQuota {
-                entity,
-                direction,
-                rate,
-            } => match rate {
+            Self::SetQuota { entity, direction, rate } => match rate {
                 Some(rate) => write!(f, "set the {direction} quota of {entity} to {rate}B/s"),
                 None => write!(f, "remove the {direction} quota of {entity}"),
             },

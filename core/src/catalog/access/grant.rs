@@ -66,13 +66,7 @@ impl Grant {
     /// A right on the names that start with `prefix`.
     #[must_use]
     pub fn new(right: Right, resource: Resource, prefix: impl Into<String>) -> Self {
-        Self {
-            resource,
-            prefix: prefix.into(),
-            right,
-            is_topic: false,
-            is_exact: false,
-        }
+        Self { resource, prefix: prefix.into(), right, is_topic: false, is_exact: false }
     }
 
     /// A right on the cluster.
@@ -84,19 +78,13 @@ impl Grant {
     /// A right on the partitions of the Kafka topics that start with `prefix`. It needs feature level 4.
     #[must_use]
     pub fn topics(right: Right, prefix: impl Into<String>) -> Self {
-        Self {
-            is_topic: true,
-            ..Self::new(right, Resource::Log, prefix)
-        }
+        Self { is_topic: true, ..Self::new(right, Resource::Log, prefix) }
     }
 
     /// Limits the grant to the name that equals its prefix. It needs feature level 4.
     #[must_use]
     pub fn exact(self) -> Self {
-        Self {
-            is_exact: true,
-            ..self
-        }
+        Self { is_exact: true, ..self }
     }
 
     /// The part of it that needs feature level 4.
@@ -110,10 +98,7 @@ impl Grant {
 
     /// The same grant on logs in place of topics, or the reverse.
     pub(in crate::catalog) fn counterpart(&self) -> Self {
-        Self {
-            is_topic: !self.is_topic,
-            ..self.clone()
-        }
+        Self { is_topic: !self.is_topic, ..self.clone() }
     }
 
     fn includes(&self, right: Right, resource: Resource) -> bool {
@@ -166,10 +151,9 @@ impl Grant {
         });
         let others = BTreeSet::from_iter(covered.filter_map(|log| {
             match topic_of(log).filter(|it| is_topic(it)) {
-                Some(topic) if topic.len() < prefix.len() => Some(format!(
-                    "partition {} of topic {topic}",
-                    &log[topic.len() + 1..]
-                )),
+                Some(topic) if topic.len() < prefix.len() => {
+                    Some(format!("partition {} of topic {topic}", &log[topic.len() + 1..]))
+                }
                 Some(topic) => (is_whole_name && topic != prefix).then(|| format!("topic {topic}")),
                 None => (is_whole_name && *log != prefix).then(|| format!("log {log}")),
             }
@@ -182,12 +166,7 @@ impl Grant {
 
     /// Refuses a grant that could never apply.
     pub(in crate::catalog) fn validate(&self) -> Result<(), Refusal> {
-        let Self {
-            resource,
-            prefix,
-            right,
-            ..
-        } = self;
+        let Self { resource, prefix, right, .. } = self;
         let invalid = |reason: String, fix: &str| Err(Refusal::new(Check::Invalid, reason, fix));
         let is_possible = match resource {
             Resource::Cluster if *right == Right::Append => {
@@ -228,10 +207,7 @@ impl Grant {
             return Ok(());
         }
         invalid(
-            format!(
-                "{:?} is not a valid prefix of a {resource} name",
-                format!("{prefix:.64}")
-            ),
+            format!("{:?} is not a valid prefix of a {resource} name", format!("{prefix:.64}")),
             "give the start of a name, without wildcards",
         )
     }
@@ -252,11 +228,7 @@ impl fmt::Display for Resource {
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (right, name) = (self.right, &self.prefix);
-        let kind: &dyn fmt::Display = if self.is_topic {
-            &"topic"
-        } else {
-            &self.resource
-        };
+        let kind: &dyn fmt::Display = if self.is_topic { &"topic" } else { &self.resource };
         match self.resource {
             Resource::Cluster => write!(f, "{right} on the cluster"),
             _ if self.is_exact => write!(f, "{right} on {kind} {name}"),

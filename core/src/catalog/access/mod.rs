@@ -219,10 +219,7 @@ impl Policy {
 }
 
 fn first_users() -> BTreeMap<String, User> {
-    let admin = User {
-        grants: [Grant::cluster(Right::Admin)].into(),
-        ..User::default()
-    };
+    let admin = User { grants: [Grant::cluster(Right::Admin)].into(), ..User::default() };
     [(FIRST_ADMIN.to_owned(), admin)].into()
 }
 
@@ -250,10 +247,7 @@ fn is_internal(resource: Resource, name: &str) -> bool {
 
 impl User {
     pub(super) fn new(serial: u64) -> Self {
-        Self {
-            serial,
-            ..Self::default()
-        }
+        Self { serial, ..Self::default() }
     }
 
     pub(super) fn is_admin(&self) -> bool {
@@ -321,20 +315,12 @@ impl Policy {
                 format!("lacks '{right}' on {resource} {name:.LOG_NAME_SIZE_MAX$}"),
                 ask(&format!("{right} --{resource}s {name:.LOG_NAME_SIZE_MAX$}")),
             ),
-            Need::Admin => (
-                "is not an administrator of the cluster".into(),
-                ask("admin --cluster"),
-            ),
-            Need::Node => (
-                "is not a node".into(),
-                "only nodes send this request".into(),
-            ),
+            Need::Admin => {
+                ("is not an administrator of the cluster".into(), ask("admin --cluster"))
+            }
+            Need::Node => ("is not a node".into(), "only nodes send this request".into()),
         };
-        Err(Refusal::new(
-            Check::Denied,
-            format!("{DENIED_PREFIX}user {user} {reason}"),
-            fix,
-        ))
+        Err(Refusal::new(Check::Denied, format!("{DENIED_PREFIX}user {user} {reason}"), fix))
     }
 
     /// A user's verifier for a SASL mechanism.
@@ -365,23 +351,12 @@ impl Policy {
     /// All ACLs and quotas for an administrator, and otherwise those that name no other user.
     #[must_use]
     pub fn rules_seen_by(&self, principal: &Principal) -> (Vec<Acl>, Vec<QuotaRule>) {
-        let own = principal
-            .author()
-            .filter(|_| !self.allows(principal, Need::Admin));
+        let own = principal.author().filter(|_| !self.allows(principal, Need::Admin));
         let is_seen =
             |user: &str| user == acl::WILDCARD || own.as_ref().is_none_or(|it| it == user);
-        let acls = self
-            .user_names()
-            .filter(|it| is_seen(it))
-            .flat_map(|it| self.acls(Some(it)));
-        let quotas = self
-            .quotas
-            .iter()
-            .filter(|it| it.entity.user.name().is_none_or(is_seen));
-        (
-            acls.map(|it| it.owned()).collect(),
-            quotas.cloned().collect(),
-        )
+        let acls = self.user_names().filter(|it| is_seen(it)).flat_map(|it| self.acls(Some(it)));
+        let quotas = self.quotas.iter().filter(|it| it.entity.user.name().is_none_or(is_seen));
+        (acls.map(|it| it.owned()).collect(), quotas.cloned().collect())
     }
 
     /// All users for an administrator, and otherwise only the principal itself.

@@ -113,8 +113,7 @@ impl Policy {
     }
 
     fn find_quota(&self, key: Key<'_>) -> Result<usize, usize> {
-        self.quotas
-            .binary_search_by(|it| it.entity.key(it.direction).cmp(&key))
+        self.quotas.binary_search_by(|it| it.entity.key(it.direction).cmp(&key))
     }
 
     pub(super) fn set_quota(&mut self, entity: &Entity, direction: Direction, rate: Option<u64>) {

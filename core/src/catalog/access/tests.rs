@@ -63,15 +63,8 @@ fn catalog() -> Catalog {
         name: format!("n{id}"),
         address: format!("h:{id}"),
     });
-    let logs = [
-        (APP, "app-0"),
-        (OTHER, "other"),
-        (INTERNAL, KAFKA_GROUPS_LOG),
-    ];
-    let logs = logs.map(|(group, name)| LogName {
-        group: GroupId(group),
-        name: name.into(),
-    });
+    let logs = [(APP, "app-0"), (OTHER, "other"), (INTERNAL, KAFKA_GROUPS_LOG)];
+    let logs = logs.map(|(group, name)| LogName { group: GroupId(group), name: name.into() });
     let mut catalog = Catalog::founding(Topology::fixed(&voters, &logs, &Placement::SINGLE));
     catalog.enable();
     let found = catalog.entry(1, UnixSeconds(1), catalog.found(catalog.topology()));
@@ -88,23 +81,13 @@ fn catalog() -> Catalog {
         ("owner", on(Right::Admin, "app")),
         ("all", on(Right::Admin, "")),
     ] {
-        change(
-            &mut catalog,
-            &Change::Grant {
-                user: user.into(),
-                grants,
-            },
-        )
-        .unwrap();
+        change(&mut catalog, &Change::Grant { user: user.into(), grants }).unwrap();
     }
     catalog
 }
 
 fn allowed_roles(is_allowed: impl Fn(Principal) -> bool) -> String {
-    let roles: Vec<_> = ROLES
-        .split(' ')
-        .filter(|it| is_allowed(principal(it)))
-        .collect();
+    let roles: Vec<_> = ROLES.split(' ').filter(|it| is_allowed(principal(it))).collect();
     roles.join(" ")
 }
 
@@ -120,21 +103,14 @@ fn frame(body: &impl Body) -> BytesMut {
 
 fn guard() -> Guard {
     let (mut guard, catalog) = (Guard::new(tag()), catalog());
-    guard.update(
-        Arc::new(catalog.topology().clone()),
-        catalog.policy().clone(),
-    );
+    guard.update(Arc::new(catalog.topology().clone()), catalog.policy().clone());
     guard
 }
 
 fn passes(guard: &Guard, remote: &mut Remote, is_handshake: bool, frame: &[u8]) -> bool {
     let mut assembler = Assembler::new(TagPolicy::Exact(tag()));
     assembler.push(frame);
-    guard.check(
-        remote,
-        is_handshake,
-        &assembler.next_any().unwrap().unwrap(),
-    ) == Verdict::Allow
+    guard.check(remote, is_handshake, &assembler.next_any().unwrap().unwrap()) == Verdict::Allow
 }
 
 #[test]
@@ -155,9 +131,7 @@ fn a_removed_node_has_no_rights_until_its_name_is_registered_again() {
         [
             passes(&guard, &mut remote, true, &frame(&Hello::default())),
             passes(&guard, &mut remote, false, &frame(&Fetch::default())),
-            policy
-                .authorise(n3.clone(), &Request::Plan(Some(register(9))))
-                .is_ok(),
+            policy.authorise(n3.clone(), &Request::Plan(Some(register(9)))).is_ok(),
         ]
     };
     let mut catalog = catalog();
@@ -175,66 +149,24 @@ fn a_removed_node_has_no_rights_until_its_name_is_registered_again() {
 
 #[test]
 fn every_frame_kind_has_a_rule_for_every_role() {
-    let append = |group| {
-        frame(&Append {
-            group,
-            ..Append::default()
-        })
-    };
+    let append = |group| frame(&Append { group, ..Append::default() });
     let fence = |group| {
         let mut frame = append(group);
-        Conditions {
-            operation: Operation::Fence,
-            ..Conditions::NONE
-        }
-        .extend(&mut frame);
+        Conditions { operation: Operation::Fence, ..Conditions::NONE }.extend(&mut frame);
         frame
     };
-    let fetch = |group| {
-        frame(&Fetch {
-            group,
-            ..Fetch::default()
-        })
-    };
-    let trim = |group| {
-        frame(&TrimRequest {
-            group,
-            ..TrimRequest::default()
-        })
-    };
-    let transfer = |group| {
-        frame(&Transfer {
-            group,
-            ..Transfer::default()
-        })
-    };
+    let fetch = |group| frame(&Fetch { group, ..Fetch::default() });
+    let trim = |group| frame(&TrimRequest { group, ..TrimRequest::default() });
+    let transfer = |group| frame(&Transfer { group, ..Transfer::default() });
     let accept_loss = |group| frame(&AcceptLoss { group, request: 0 });
-    let blocks = |group| {
-        frame(&BlockRequest {
-            group,
-            ..BlockRequest::default()
-        })
-    };
+    let blocks = |group| frame(&BlockRequest { group, ..BlockRequest::default() });
     let v2_frame = |message: v2::Message| BytesMut::from(message.frame(tag()));
     let mut table = vec![
         (frame(&StatusRequest::default()), KNOWN),
         (frame(&ScrubRequest::default()), ADMINS),
-        (
-            frame(&Fetch {
-                group: OTHER,
-                from: u64::MAX,
-                ..Fetch::default()
-            }),
-            KNOWN,
-        ),
-        (
-            v2_frame(v2::Message::MembersRequest(Default::default())),
-            KNOWN,
-        ),
-        (
-            v2_frame(v2::Message::MetadataRequest(Default::default())),
-            KNOWN,
-        ),
+        (frame(&Fetch { group: OTHER, from: u64::MAX, ..Fetch::default() }), KNOWN),
+        (v2_frame(v2::Message::MembersRequest(Default::default())), KNOWN),
+        (v2_frame(v2::Message::MetadataRequest(Default::default())), KNOWN),
         // The next test covers its contents.
         (v2_frame(v2::Message::Call(Default::default())), ROLES),
     ];
@@ -259,20 +191,9 @@ fn every_frame_kind_has_a_rule_for_every_role() {
     }
     let guard = guard();
     for (row, (frame, expected)) in table.iter().enumerate() {
-        let is_allowed = |it| {
-            passes(
-                &guard,
-                &mut Remote::new(Credential::Accepted(it)),
-                false,
-                frame,
-            )
-        };
-        assert_eq!(
-            allowed_roles(is_allowed),
-            *expected,
-            "row {row}, kind {}",
-            frame[9]
-        );
+        let is_allowed =
+            |it| passes(&guard, &mut Remote::new(Credential::Accepted(it)), false, frame);
+        assert_eq!(allowed_roles(is_allowed), *expected, "row {row}, kind {}", frame[9]);
         for credential in [Credential::Plaintext, Credential::NoCertificate] {
             assert!(!passes(&guard, &mut Remote::new(credential), false, frame));
         }
@@ -282,33 +203,22 @@ fn every_frame_kind_has_a_rule_for_every_role() {
             || v2::Message::body_size_max(*code, Gate::Lane(Lane::Client)).is_some()
     };
     for code in (0..=u8::MAX).filter(enters) {
-        assert!(
-            table.iter().any(|(frame, _)| frame[9] == code),
-            "kind {code} is not in the table"
-        );
+        assert!(table.iter().any(|(frame, _)| frame[9] == code), "kind {code} is not in the table");
     }
 }
 
 /// The variants of an enum, as serde lists them when it meets an unknown one.
 fn variants<T: DeserializeOwned + fmt::Debug>() -> BTreeSet<String> {
-    let error = serde_json::from_value::<T>(json!("?"))
-        .unwrap_err()
-        .to_string();
-    let names: BTreeSet<_> = error
-        .split('`')
-        .skip(3)
-        .step_by(2)
-        .map(String::from)
-        .collect();
+    let error = serde_json::from_value::<T>(json!("?")).unwrap_err().to_string();
+    let names: BTreeSet<_> = error.split('`').skip(3).step_by(2).map(String::from).collect();
     assert!(names.len() > 2, "{error}");
     names
 }
 
 fn variant(value: &Value) -> String {
-    value.as_str().map_or_else(
-        || value.as_object().unwrap().keys().next().unwrap().clone(),
-        String::from,
-    )
+    value
+        .as_str()
+        .map_or_else(|| value.as_object().unwrap().keys().next().unwrap().clone(), String::from)
 }
 
 #[test]
@@ -319,28 +229,16 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (acquire("app"), HOLDERS),
         (acquire("other"), "all admin node"),
         (acquire("kafka/coordinator"), ADMINS),
-        (
-            json!({"renew": {"name": "app", "owner": {"token": 1}}}),
-            HOLDERS,
-        ),
-        (
-            json!({"release": {"name": "app", "owner": {"token": 1}}}),
-            HOLDERS,
-        ),
+        (json!({"renew": {"name": "app", "owner": {"token": 1}}}), HOLDERS),
+        (json!({"release": {"name": "app", "owner": {"token": 1}}}), HOLDERS),
         (json!({"renew_all": [["app", 1]]}), HOLDERS),
-        (
-            json!({"renew_all": [["app", 1], ["kafka/broker/1", 2]]}),
-            ADMINS,
-        ),
+        (json!({"renew_all": [["app", 1], ["kafka/broker/1", 2]]}), ADMINS),
         (json!({"renew_all": []}), "node"),
         (json!({"expire": [["app", 1, 1]]}), "node"),
     ];
     let changes = [
         (json!({"create_logs": [["app-1"], {}]}), OWNERS),
-        (
-            json!({"create_logs": [["app-1", "x"], {}]}),
-            "all admin node",
-        ),
+        (json!({"create_logs": [["app-1", "x"], {}]}), "all admin node"),
         (json!({"create_logs": [[KAFKA_GROUPS_LOG], {}]}), ADMINS),
         (json!({"alter_logs": [["app-0"], {}]}), OWNERS),
         (json!({"alter_logs": [["@catalog"], {}]}), ADMINS),
@@ -356,10 +254,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"remove_members": ["n"]}), ADMINS),
         (json!({"replace_member": {"old": "n", "new": "m"}}), ADMINS),
         (json!("balance_replicas"), ADMINS),
-        (
-            json!({"set_address": {"node": "n", "address": "h:1"}}),
-            ADMINS,
-        ),
+        (json!({"set_address": {"node": "n", "address": "h:1"}}), ADMINS),
         (json!({"drain": "n"}), ADMINS),
         (json!({"undrain": "n"}), ADMINS),
         (json!({"set_shards": 2}), ADMINS),
@@ -376,14 +271,8 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"revoke": {"user": "u", "grants": []}}), ADMINS),
         (json!({"access": []}), ADMINS),
         (json!({"delete_user": "u"}), ADMINS),
-        (
-            json!({"set_password": {"user": "u", "verifiers": []}}),
-            ADMINS,
-        ),
-        (
-            json!({"register": {"node": 9, "name": "n", "address": "h:1", "rack": ""}}),
-            ADMINS,
-        ),
+        (json!({"set_password": {"user": "u", "verifiers": []}}), ADMINS),
+        (json!({"register": {"node": 9, "name": "n", "address": "h:1", "rack": ""}}), ADMINS),
         (json!({"replace_dead": [1]}), "node"),
         (json!({"retarget": [1]}), "node"),
         (json!({"heal": [1]}), "node"),
@@ -409,15 +298,9 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("run_age"), "node"),
         (json!("clock"), "node"),
         (json!({"find_marker": ["/a", 1, 2]}), "node"),
-        (
-            json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}),
-            ADMINS,
-        ),
+        (json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}), ADMINS),
         (json!({"listener": {}}), ADMINS),
-        (
-            json!({"compare": {"revision": 1, "address": "h:1"}}),
-            "node",
-        ),
+        (json!({"compare": {"revision": 1, "address": "h:1"}}), "node"),
         (json!({"await_revision": 1}), "node"),
         (json!("enable_catalog"), "node"),
         (json!({"mark_level": 2}), "node"),
@@ -436,10 +319,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"safe_to_stop": "n"}), KNOWN),
         (json!({"safe_to_stop_all": ["n"]}), KNOWN),
         (json!("balance_leaders"), ADMINS),
-        (
-            json!({"check_right": ["admin", "log", "?"]}),
-            "all admin node",
-        ),
+        (json!({"check_right": ["admin", "log", "?"]}), "all admin node"),
         (json!("leases"), KNOWN),
         (json!({"leases_with_prefix": "app"}), KNOWN),
         (json!("acls_and_quotas"), KNOWN),
@@ -450,36 +330,21 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (for_user("reader"), ""),
     ];
     table.extend(
-        leases
-            .iter()
-            .map(|(it, roles)| (json!({"lease": {"id": 1, "command": it}}), *roles)),
+        leases.iter().map(|(it, roles)| (json!({"lease": {"id": 1, "command": it}}), *roles)),
     );
+    table.extend(changes.iter().map(|(it, roles)| (json!({"plan": it}), *roles)));
     table.extend(
-        changes
-            .iter()
-            .map(|(it, roles)| (json!({"plan": it}), *roles)),
+        changes.iter().map(|(it, roles)| (json!({"apply": {"id": 1, "change": it}}), *roles)),
     );
-    table.extend(
-        changes
-            .iter()
-            .map(|(it, roles)| (json!({"apply": {"id": 1, "change": it}}), *roles)),
-    );
-    table.extend(
-        locals
-            .iter()
-            .map(|(it, roles)| (json!({"local": it}), *roles)),
-    );
+    table.extend(locals.iter().map(|(it, roles)| (json!({"local": it}), *roles)));
     let catalog = catalog();
     for (value, expected) in &table {
         let request: Request = serde_json::from_value(value.clone()).unwrap();
         let is_allowed = |it| catalog.policy().authorise(it, &request).is_ok();
         assert_eq!(allowed_roles(is_allowed), *expected, "{value}");
     }
-    let listed = |rows: &[(Value, &str)]| {
-        rows.iter()
-            .map(|(it, _)| variant(it))
-            .collect::<BTreeSet<_>>()
-    };
+    let listed =
+        |rows: &[(Value, &str)]| rows.iter().map(|(it, _)| variant(it)).collect::<BTreeSet<_>>();
     assert_eq!(listed(&table), variants::<Request>());
     assert_eq!(listed(&changes), variants::<Change>());
     assert_eq!(listed(&leases), variants::<Command>());
@@ -488,30 +353,14 @@ fn every_catalog_request_has_a_rule_for_every_role() {
 
 #[test]
 fn a_peer_needs_the_certificate_of_the_node_that_it_claims_to_be() {
-    let hello = |node| {
-        frame(&Hello {
-            node,
-            ..Hello::default()
-        })
-    };
+    let hello = |node| frame(&Hello { node, ..Hello::default() });
     let guard = guard();
     for (node, expected) in [(0, KNOWN), (1, "node"), (2, "")] {
-        let is_allowed = |it| {
-            passes(
-                &guard,
-                &mut Remote::new(Credential::Accepted(it)),
-                true,
-                &hello(node),
-            )
-        };
+        let is_allowed =
+            |it| passes(&guard, &mut Remote::new(Credential::Accepted(it)), true, &hello(node));
         assert_eq!(allowed_roles(is_allowed), expected);
         for credential in [Credential::Plaintext, Credential::NoCertificate] {
-            assert!(!passes(
-                &guard,
-                &mut Remote::new(credential),
-                true,
-                &hello(node)
-            ));
+            assert!(!passes(&guard, &mut Remote::new(credential), true, &hello(node)));
         }
     }
     // The claimed node becomes known between the two frames of the handshake.
@@ -526,36 +375,16 @@ fn a_peer_needs_the_certificate_of_the_node_that_it_claims_to_be() {
         logs_checksum: 0,
         shard_count: 0,
     };
-    assert!(!passes(
-        &guard,
-        &mut remote,
-        true,
-        &v2::Message::Expect(expect).frame(tag())
-    ));
+    assert!(!passes(&guard, &mut remote, true, &v2::Message::Expect(expect).frame(tag())));
 }
 
 #[test]
 fn a_valid_grant_covers_its_prefix_and_no_internal_name() {
-    let pieces = [
-        "",
-        "_",
-        "__kafka_groups",
-        "kafka",
-        "/",
-        "a",
-        "*",
-        "@catalog",
-        "\n",
-        "é",
-        "-",
-    ];
+    let pieces = ["", "_", "__kafka_groups", "kafka", "/", "a", "*", "@catalog", "\n", "é", "-"];
     let (mut random, mut valid_count) = (SplitMix64::seed_from_u64(1), 0);
     for _ in 0..5000 {
-        let mut text = || {
-            [(); 2]
-                .map(|()| pieces[random.next_u32() as usize % pieces.len()])
-                .concat()
-        };
+        let mut text =
+            || [(); 2].map(|()| pieces[random.next_u32() as usize % pieces.len()]).concat();
         let (prefix, name) = (text(), text());
         for resource in [Resource::Log, Resource::Lease] {
             let grant = Grant::new(Right::Admin, resource, &prefix);
@@ -564,10 +393,7 @@ fn a_valid_grant_covers_its_prefix_and_no_internal_name() {
             }
             valid_count += 1;
             assert!(!prefix.contains(['*', '\n']));
-            let user = User {
-                grants: [grant].into(),
-                ..User::default()
-            };
+            let user = User { grants: [grant].into(), ..User::default() };
             let is_internal = match resource {
                 Resource::Log => ["@catalog", "__kafka_groups"].contains(&&*name),
                 _ => name.starts_with("kafka/"),
@@ -586,35 +412,18 @@ fn a_valid_grant_covers_its_prefix_and_no_internal_name() {
 fn the_last_administrator_stays_and_log_changes_do_not_flush_the_history() {
     let mut catalog = catalog();
     let delete = Change::DeleteUser(FIRST_ADMIN.into());
-    assert!(
-        change(&mut catalog, &delete)
-            .unwrap_err()
-            .reason
-            .contains("last administrator")
-    );
+    assert!(change(&mut catalog, &delete).unwrap_err().reason.contains("last administrator"));
     let grants = vec![Grant::cluster(Right::Admin)];
-    change(
-        &mut catalog,
-        &Change::Grant {
-            user: "root".into(),
-            grants,
-        },
-    )
-    .unwrap();
+    change(&mut catalog, &Change::Grant { user: "root".into(), grants }).unwrap();
     change(&mut catalog, &delete).unwrap();
-    let alter = Change::AlterLogs(
-        vec!["other".into()],
-        LogOptions::default().retain_size(Some(1 << 30)),
-    );
+    let alter =
+        Change::AlterLogs(vec!["other".into()], LogOptions::default().retain_size(Some(1 << 30)));
     for _ in 0..1100 {
         change(&mut catalog, &alter).unwrap();
     }
     let catalog = Catalog::decode(&catalog.encode()).unwrap();
     assert!(!catalog.policy().allows(&principal("admin"), Need::Status));
     assert_eq!(catalog.history.len(), 1024);
-    let deletion = catalog
-        .history
-        .iter()
-        .find(|it| it.summary == "delete user admin");
+    let deletion = catalog.history.iter().find(|it| it.summary == "delete user admin");
     assert_eq!(deletion.unwrap().by.as_deref(), Some("admin"));
 }

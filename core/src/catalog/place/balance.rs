@@ -214,10 +214,7 @@ impl<'p, 'a> Search<'p, 'a> {
         log.voters.iter().any(|node| {
             let others = log.without(*node);
             (self.placer.nodes).crowding(*node, log.want(&others, log.voters.len())) > 0
-                || self
-                    .node(*node)
-                    .disk_with(0)
-                    .is_some_and(|it| it.is_short())
+                || self.node(*node).disk_with(0).is_some_and(|it| it.is_short())
         })
     }
 
@@ -229,10 +226,7 @@ impl<'p, 'a> Search<'p, 'a> {
             for to in self.targets(want, from) {
                 let effect = self.effect(want, from, to);
                 let effect = effect.filter(|it| self.allows(pass, log, self.node(from), *it));
-                best = best
-                    .into_iter()
-                    .chain(effect.map(|it| (it, from, to)))
-                    .min();
+                best = best.into_iter().chain(effect.map(|it| (it, from, to))).min();
             }
         }
         best.map(|(_, from, to)| (from, to))
@@ -294,14 +288,11 @@ impl<'p, 'a> Search<'p, 'a> {
                 let ideal = (log.topic, most - (gap as u64).clamp(least, most), 0);
                 let smaller = held[to].range((log.topic, 0, 0)..ideal).rev();
                 let larger = held[to].range(ideal..=(log.topic, most - least, usize::MAX));
-                for &(_, weight, at) in smaller
-                    .take(PARTNER_COUNT)
-                    .chain(larger.take(PARTNER_COUNT))
+                for &(_, weight, at) in
+                    smaller.take(PARTNER_COUNT).chain(larger.take(PARTNER_COUNT))
                 {
-                    let (other, bytes) = (
-                        &self.placer.logs[at],
-                        self.bytes_effect(from, to, most - weight),
-                    );
+                    let (other, bytes) =
+                        (&self.placer.logs[at], self.bytes_effect(from, to, most - weight));
                     let returns = log.origin.contains(&to) || other.origin.contains(&from);
                     if bytes >= 0 || other.voters.contains(&from) || pass != Pass::Any && !returns {
                         continue;
@@ -310,12 +301,7 @@ impl<'p, 'a> Search<'p, 'a> {
                     let back = self.effect(other.want(&others, other.voters.len()), to, from);
                     let found = back.filter(|it| it.crowding <= 0).map(|back| {
                         let copied = (there.copied + back.copied).max(0);
-                        (
-                            bytes * 1024 / i128::from(copied + least.cast_signed()),
-                            from,
-                            to,
-                            at,
-                        )
+                        (bytes * 1024 / i128::from(copied + least.cast_signed()), from, to, at)
                     });
                     best = best.into_iter().chain(found).min();
                 }

@@ -59,12 +59,7 @@ impl Draft {
 
     /// A replica beside `others`, as one of `count`.
     fn want<'a>(&'a self, others: &'a [usize], count: usize) -> Want<'a> {
-        Want {
-            log: self,
-            others,
-            count,
-            skipped: &[],
-        }
+        Want { log: self, others, count, skipped: &[] }
     }
 
     /// The bytes that a replica on this node would add to the draft.
@@ -300,10 +295,7 @@ impl<'a> Placer<'a> {
         assigned: &[NodeId],
         count: usize,
     ) -> (ShardId, Vec<NodeId>) {
-        let log = Draft {
-            group: self.catalog.topology.next_group,
-            ..Draft::default()
-        };
+        let log = Draft { group: self.catalog.topology.next_group, ..Draft::default() };
         let at = self.push(name, log);
         self.fill(at, self.nodes.find(assigned), count)
     }

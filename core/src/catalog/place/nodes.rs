@@ -183,10 +183,8 @@ impl Nodes {
                 ..Node::default()
             });
         }
-        let ranking = || Ranking {
-            racks: vec![BTreeSet::new(); racks.len()],
-            firsts: BTreeSet::new(),
-        };
+        let ranking =
+            || Ranking { racks: vec![BTreeSet::new(); racks.len()], firsts: BTreeSet::new() };
         Self {
             candidate_count: all.iter().filter(|it| it.is_candidate).count(),
             keeps_reserve: false,

@@ -26,13 +26,10 @@ impl Planner<'_> {
         assignments: &[Vec<NodeId>],
         placer: &Placer<'_>,
     ) -> Result<usize, Refusal> {
-        self.catalog
-            .require_level(Level::V3, "manual assignments")?;
+        self.catalog.require_level(Level::V3, "manual assignments")?;
         let factor = assignments.first().map_or(0, Vec::len);
         if names.len() != assignments.len() || assignments.iter().any(|it| it.len() != factor) {
-            return Err(invalid(
-                "the partitions would have different numbers of replicas".into(),
-            ));
+            return Err(invalid("the partitions would have different numbers of replicas".into()));
         }
         for (name, nodes) in names.iter().zip(assignments) {
             self.check_assignment(name, nodes)?;
@@ -46,9 +43,7 @@ impl Planner<'_> {
             return Err(invalid(format!("log {name} cannot have {count} replicas")));
         }
         if BTreeSet::from_iter(nodes).len() < count {
-            return Err(invalid(format!(
-                "log {name} would have two replicas on one node"
-            )));
+            return Err(invalid(format!("log {name} would have two replicas on one node")));
         }
         match nodes.iter().find(|it| !self.catalog.takes_replicas(**it)) {
             Some(node) => Err(invalid(format!(
@@ -79,11 +74,7 @@ impl Planner<'_> {
                 Some(reassignment) => reassignment.from.clone(),
                 None => {
                     let reason = format!("log {} is not being reassigned", log.name);
-                    return Err(Refusal::new(
-                        Check::NotFound,
-                        reason,
-                        "see 'ringwood op list'",
-                    ));
+                    return Err(Refusal::new(Check::NotFound, reason, "see 'ringwood op list'"));
                 }
             };
             placer.set(group, &voters);

@@ -42,8 +42,7 @@ impl Planner<'_> {
         }
         self.describe_tiering(Tiering::default(), options);
         let settings = settings::changed(Settings::new(), changes);
-        self.catalog
-            .check_settings(self.catalog.topology.next_group, &settings)?;
+        self.catalog.check_settings(self.catalog.topology.next_group, &settings)?;
         let granularity = self.granularity_change(options)?.unwrap_or_default();
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
         let (replicas, has_spare) = match assignments {
@@ -89,9 +88,7 @@ impl Planner<'_> {
         }
         let wanted = replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
         if count < wanted {
-            self.step(format!(
-                "grow to {wanted} replicas when the cluster has {wanted} members"
-            ));
+            self.step(format!("grow to {wanted} replicas when the cluster has {wanted} members"));
         }
         let edit = Edit::CreateLogs(NewLogs {
             wanted: self.storable(wanted),
@@ -104,9 +101,7 @@ impl Planner<'_> {
             settings,
             compaction,
             record_size_max: self.record_size_change(options)?.flatten(),
-            storage: Some(options.storage)
-                .filter(StorageChange::needs_level_3)
-                .unwrap_or_default(),
+            storage: Some(options.storage).filter(StorageChange::needs_level_3).unwrap_or_default(),
         });
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -116,11 +111,7 @@ impl Planner<'_> {
     fn check_entry_size(&self, edit: &Edit, log_count: usize) -> Result<(), Refusal> {
         let is_guarded = self.catalog.topology.level >= Level::V2;
         let size = serde_json::to_vec(edit).expect("plain data").len()
-            + if is_guarded {
-                log_count * SUBJECT_SIZE
-            } else {
-                0
-            };
+            + if is_guarded { log_count * SUBJECT_SIZE } else { 0 };
         let room = RECORD_SIZE_MAX - ENTRY_OVERHEAD;
         if size <= room {
             return Ok(());
@@ -244,11 +235,7 @@ impl Planner<'_> {
             }
         };
         let takes_over = new.is_none();
-        Ok(Edit::SetArchive {
-            location,
-            id,
-            takes_over,
-        })
+        Ok(Edit::SetArchive { location, id, takes_over })
     }
 
     /// `None` if the options leave compaction as it is.
@@ -319,9 +306,7 @@ impl Planner<'_> {
         }
         let mut retention: Vec<(Retention, Vec<GroupId>)> = Vec::new();
         for group in &groups {
-            let current = self.catalog.topology.logs[group]
-                .retention
-                .unwrap_or_default();
+            let current = self.catalog.topology.logs[group].retention.unwrap_or_default();
             let Some(limits) = options.retention(current) else {
                 break;
             };
@@ -416,14 +401,8 @@ impl Planner<'_> {
             self.check_transactions(*group)?;
         }
         self.plan.summary = format!("delete {}", listed(names));
-        self.step(format!(
-            "delete all records of {} on every node",
-            counted(groups.len(), "log")
-        ));
-        if groups
-            .iter()
-            .any(|it| self.catalog.topology.logs[it].tiering.has_been_on())
-        {
+        self.step(format!("delete all records of {} on every node", counted(groups.len(), "log")));
+        if groups.iter().any(|it| self.catalog.topology.logs[it].tiering.has_been_on()) {
             self.step("delete their records in the archive");
         }
         self.plan.warnings.push("this cannot be undone".into());
@@ -459,11 +438,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn find_logs(&self, names: &[String]) -> Result<BTreeSet<GroupId>, Refusal> {
-        let groups: BTreeMap<_, _> = self
-            .catalog
-            .user_logs()
-            .map(|(group, log)| (&log.name, group))
-            .collect();
+        let groups: BTreeMap<_, _> =
+            self.catalog.user_logs().map(|(group, log)| (&log.name, group)).collect();
         let unknown = |name| {
             Refusal::new(
                 Check::NotFound,
@@ -471,10 +447,7 @@ impl Planner<'_> {
                 "see 'ringwood log list'",
             )
         };
-        names
-            .iter()
-            .map(|name| groups.get(name).copied().ok_or_else(|| unknown(name)))
-            .collect()
+        names.iter().map(|name| groups.get(name).copied().ok_or_else(|| unknown(name))).collect()
     }
 
     fn check_replica_count(&mut self, count: usize, placer: &Placer<'_>) -> Result<(), Refusal> {
@@ -498,10 +471,9 @@ impl Planner<'_> {
             ));
         }
         if count.is_multiple_of(2) {
-            self.plan.warnings.push(format!(
-                "{count} replicas tolerate no more failures than {}",
-                count - 1
-            ));
+            self.plan
+                .warnings
+                .push(format!("{count} replicas tolerate no more failures than {}", count - 1));
         }
         Ok(())
     }

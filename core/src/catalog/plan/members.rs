@@ -33,10 +33,8 @@ impl Planner<'_> {
         }
         let (mut replaces, mut rack) = (Vec::new(), rack);
         for (id, other) in &self.catalog.topology.nodes {
-            let (is_down, is_joining) = (
-                self.health.down.contains(id),
-                self.catalog.members[id].is_joining,
-            );
+            let (is_down, is_joining) =
+                (self.health.down.contains(id), self.catalog.members[id].is_joining);
             if other.name == name && rack.is_empty() {
                 rack = self.catalog.rack_of(*id);
             }
@@ -89,8 +87,7 @@ impl Planner<'_> {
         self.resize_catalog(&mut placer, None)?;
         self.grow_logs(&mut placer);
         placer.balance();
-        self.moves(&placer, placer.targets(), adding, Vec::new())
-            .map(Edit::Move)
+        self.moves(&placer, placer.targets(), adding, Vec::new()).map(Edit::Move)
     }
 
     /// Takes each log to its wanted count, or else to the highest odd count that is possible.
@@ -117,10 +114,7 @@ impl Planner<'_> {
             }
         }
         if !grown.is_empty() {
-            self.step(format!(
-                "raise the number of replicas of {}",
-                self.log_names(grown)
-            ));
+            self.step(format!("raise the number of replicas of {}", self.log_names(grown)));
         }
         let reasons = [
             (short, "until more nodes are added"),
@@ -131,24 +125,19 @@ impl Planner<'_> {
         ];
         for (groups, reason) in reasons.into_iter().filter(|(it, _)| !it.is_empty()) {
             let logs = self.log_names(groups);
-            self.plan.warnings.push(format!(
-                "{logs} will have fewer replicas than wanted, {reason}"
-            ));
+            self.plan
+                .warnings
+                .push(format!("{logs} will have fewer replicas than wanted, {reason}"));
         }
     }
 
     pub(super) fn remove(&mut self, names: &[String]) -> Result<Edit, Refusal> {
         let leaving = self.find_all(names)?;
         self.plan.summary = format!("remove {}", self.catalog.names(&leaving));
-        if leaving
-            .iter()
-            .all(|node| self.catalog.members[node].is_joining)
+        if leaving.iter().all(|node| self.catalog.members[node].is_joining)
             && self.catalog.logs_on(&leaving).is_empty()
         {
-            self.step(format!(
-                "forget {}, which holds no data",
-                self.catalog.names(&leaving)
-            ));
+            self.step(format!("forget {}, which holds no data", self.catalog.names(&leaving)));
             return Ok(Edit::Unregister { nodes: leaving });
         }
         self.evacuate(leaving, None)
@@ -156,11 +145,7 @@ impl Planner<'_> {
 
     pub(super) fn replace(&mut self, old_name: &str, new_name: &str) -> Result<Edit, Refusal> {
         let old = self.catalog.find_nodes(old_name)?[0];
-        let new = *self
-            .catalog
-            .find_nodes(new_name)?
-            .last()
-            .expect("there is at least one");
+        let new = *self.catalog.find_nodes(new_name)?.last().expect("there is at least one");
         if old == new {
             let fix = "stop it, run 'ringwood init --join' on an empty directory, and serve that";
             return Err(Refusal::new(
@@ -178,11 +163,8 @@ impl Planner<'_> {
             ));
         }
         self.check_newcomer(new, Some(old))?;
-        self.plan.summary = format!(
-            "replace {} with {}",
-            self.catalog.names([&old]),
-            self.catalog.names([&new])
-        );
+        self.plan.summary =
+            format!("replace {} with {}", self.catalog.names([&old]), self.catalog.names([&new]));
         self.evacuate(vec![old], Some(new))
     }
 
@@ -228,30 +210,23 @@ impl Planner<'_> {
     pub(super) fn set_address(&mut self, name: &str, address: &str) -> Result<Edit, Refusal> {
         let node = self.catalog.find_node(name)?;
         check_address(address)?;
-        let mut others = self
-            .catalog
-            .topology
-            .nodes
-            .iter()
-            .filter(|(id, _)| **id != node);
+        let mut others = self.catalog.topology.nodes.iter().filter(|(id, _)| **id != node);
         if let Some((_, other)) = others.find(|(_, other)| other.address == address) {
             return Err(address_in_use(address, &other.name));
         }
         // `health` describes the node at its new address, which may be mistyped.
         if self.health.down.contains(&node) {
-            self.catalog
-                .check_stop(&[name.to_owned()], self.health.clone())
-                .map_err(|refusal| {
-                    let reason = format!(
-                        "{name} does not answer at {address}, and {}",
-                        refusal.reason
-                    );
+            self.catalog.check_stop(&[name.to_owned()], self.health.clone()).map_err(
+                |refusal| {
+                    let reason =
+                        format!("{name} does not answer at {address}, and {}", refusal.reason);
                     Refusal::new(
                         Check::Unreachable,
                         reason,
                         format!("start it there first, with 'ringwood serve --listen {address}'"),
                     )
-                })?;
+                },
+            )?;
             self.plan.warnings.push(format!(
                 "{name} does not answer at {address} yet; start it with --listen {address}"
             ));
@@ -261,10 +236,7 @@ impl Planner<'_> {
             "tell all nodes and clients to use {address} instead of {}",
             self.catalog.topology.nodes[&node].address
         ));
-        Ok(Edit::SetAddress {
-            node,
-            address: address.into(),
-        })
+        Ok(Edit::SetAddress { node, address: address.into() })
     }
 
     pub(super) fn drain(&mut self, name: &str, is_drained: bool) -> Result<Edit, Refusal> {
@@ -280,13 +252,7 @@ impl Planner<'_> {
                 && may_lead(&self.catalog.topology, *other)
         };
         let mut stuck = self.catalog.logs_on(&[node]);
-        stuck.retain(|group| {
-            !self
-                .catalog
-                .target_of(*group)
-                .iter()
-                .any(|it| can_lead(*group, it))
-        });
+        stuck.retain(|group| !self.catalog.target_of(*group).iter().any(|it| can_lead(*group, it)));
         if !stuck.is_empty() {
             let reason = format!("no other node could lead {}", self.log_names(stuck));
             return Err(Refusal::new(
@@ -316,9 +282,7 @@ impl Planner<'_> {
     fn check_newcomer(&self, node: NodeId, replaced: Option<NodeId>) -> Result<(), Refusal> {
         let nodes = &self.catalog.topology.nodes;
         let (name, address) = (&nodes[&node].name, &nodes[&node].address);
-        let mut others = nodes
-            .iter()
-            .filter(|(id, _)| **id != node && Some(**id) != replaced);
+        let mut others = nodes.iter().filter(|(id, _)| **id != node && Some(**id) != replaced);
         // A namesake of the replaced node is an earlier replacement that failed.
         let is_namesake = replaced.is_some_and(|old| nodes[&old].name == *name);
         if !is_namesake
@@ -347,10 +311,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn find_all(&self, names: &[String]) -> Result<Vec<NodeId>, Refusal> {
-        let nodes: Result<BTreeSet<NodeId>, Refusal> = names
-            .iter()
-            .map(|name| self.catalog.find_node(name))
-            .collect();
+        let nodes: Result<BTreeSet<NodeId>, Refusal> =
+            names.iter().map(|name| self.catalog.find_node(name)).collect();
         Ok(nodes?.into_iter().collect())
     }
 }

@@ -49,11 +49,7 @@ impl Catalog {
         if let Some(feature) = change.level_4_feature() {
             self.require_level(Level::V4, feature)?;
         }
-        let mut planner = Planner {
-            catalog: self,
-            health,
-            plan: self.empty_plan(health),
-        };
+        let mut planner = Planner { catalog: self, health, plan: self.empty_plan(health) };
         let unset = SettingChanges::new();
         let edit = match change {
             Change::CreateLogs(names, options) => planner.create_logs(names, options, &unset, None),
@@ -72,12 +68,9 @@ impl Catalog {
             }
             Change::DeleteLogs(names) => planner.delete_logs(names),
             Change::StartEpochs(names) => planner.start_epochs(names),
-            Change::Register {
-                node,
-                name,
-                address,
-                rack,
-            } => planner.register(*node, name, address, rack),
+            Change::Register { node, name, address, rack } => {
+                planner.register(*node, name, address, rack)
+            }
             Change::AddMembers(names) => planner.add(names),
             Change::RemoveMembers(names) => planner.remove(names),
             Change::ReplaceMember { old, new } => planner.replace(old, new),
@@ -109,11 +102,8 @@ impl Catalog {
                 None => return Ok((planner.plan, None)),
             },
         }?;
-        let action = Action::Edit {
-            version: self.version,
-            summary: planner.plan.summary.clone(),
-            edit,
-        };
+        let action =
+            Action::Edit { version: self.version, summary: planner.plan.summary.clone(), edit };
         Ok((planner.plan, Some(action)))
     }
 
@@ -122,10 +112,7 @@ impl Catalog {
     pub fn empty_plan(&self, health: &Health) -> Plan {
         let logs = self.topology.logs.iter();
         let logs = logs.map(|(group, log)| (*group, &*log.name, &log.voters[..], &log.voters[..]));
-        let mut plan = Plan {
-            version: self.version,
-            ..Plan::default()
-        };
+        let mut plan = Plan { version: self.version, ..Plan::default() };
         plan.set_tolerances(health, &self.racks_with(&[]), &Vec::from_iter(logs));
         plan
     }
@@ -143,11 +130,7 @@ impl Plan {
                 true => before,
                 false => logs.iter().map(|it| of(it.0, it.3)).min().unwrap_or(0),
             };
-            Tolerance {
-                before,
-                during: before.min(after),
-                after,
-            }
+            Tolerance { before, during: before.min(after), after }
         };
         self.failures_tolerated = weakest(&|group, voters| {
             let live = voters.iter().filter(|it| health.is_trusted(group, **it));
@@ -160,11 +143,9 @@ impl Plan {
 
 fn delay_millis(delay: Option<std::time::Duration>) -> Result<Option<u64>, Refusal> {
     match delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)) {
-        Some(0) => Err(Refusal::new(
-            Check::Invalid,
-            "the delay is zero",
-            "give a longer one, or 'off'",
-        )),
+        Some(0) => {
+            Err(Refusal::new(Check::Invalid, "the delay is zero", "give a longer one, or 'off'"))
+        }
         millis => Ok(millis),
     }
 }
@@ -190,11 +171,7 @@ impl Planner<'_> {
     }
 
     fn log_names(&self, groups: impl IntoIterator<Item = GroupId>) -> String {
-        listed(
-            groups
-                .into_iter()
-                .map(|group| self.catalog.topology.logs[&group].shown_name()),
-        )
+        listed(groups.into_iter().map(|group| self.catalog.topology.logs[&group].shown_name()))
     }
 
     /// Whether the node is of no more use to a log than a dead one.
@@ -279,12 +256,7 @@ impl Planner<'_> {
         leaving: Vec<NodeId>,
     ) -> Result<Moves, Refusal> {
         let (catalog, health) = (self.catalog, self.health);
-        let mut moves = Moves {
-            nodes: self.roster(),
-            adding,
-            leaving,
-            ..Moves::default()
-        };
+        let mut moves = Moves { nodes: self.roster(), adding, leaving, ..Moves::default() };
         let mut copies: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         let mut donors = BTreeSet::new();
         let (mut placed, mut after) = (Vec::new(), usize::MAX);
@@ -321,9 +293,7 @@ impl Planner<'_> {
             }
             donors.extend(from.iter().filter(|node| !to.contains(node)));
             self.plan.bytes += bytes;
-            moves
-                .targets
-                .push((group, moves.nodes.positions(to), bytes));
+            moves.targets.push((group, moves.nodes.positions(to), bytes));
         }
         for (node, groups) in &copies {
             let bytes: u64 = groups.iter().map(|group| health.size_of(*group)).sum();
@@ -354,11 +324,7 @@ impl Planner<'_> {
                 ));
             }
         }
-        if let Some(limit) = catalog
-            .topology
-            .move_rate_limit
-            .filter(|_| !copies.is_empty())
-        {
+        if let Some(limit) = catalog.topology.move_rate_limit.filter(|_| !copies.is_empty()) {
             self.plan.warnings.push(format!(
                 "each node copies at most {}; 'ringwood cluster set --move-rate-limit' changes that",
                 shown_rate(limit)
@@ -370,15 +336,10 @@ impl Planner<'_> {
             self.step("switch each log to its new voters once they have caught up");
         }
         if !donors.is_empty() {
-            self.step(format!(
-                "delete the old replicas on {}",
-                catalog.names(donors)
-            ));
+            self.step(format!("delete the old replicas on {}", catalog.names(donors)));
         }
         if after == 0 {
-            self.plan
-                .warnings
-                .push("afterwards, one more failure can stop a log".into());
+            self.plan.warnings.push("afterwards, one more failure can stop a log".into());
         }
         Ok(moves)
     }
@@ -391,12 +352,7 @@ impl Planner<'_> {
         what: &str,
         fix: &str,
     ) -> Result<(), Refusal> {
-        if let Some(disk) = self
-            .health
-            .disks
-            .get(&node)
-            .filter(|it| !it.has_room_for(bytes))
-        {
+        if let Some(disk) = self.health.disks.get(&node).filter(|it| !it.has_room_for(bytes)) {
             let reason = format!(
                 "{} has {} of free disk space, but needs {} for {what}, and {} to spare",
                 self.catalog.names([&node]),
@@ -485,13 +441,9 @@ impl Planner<'_> {
         for node in self.catalog.members.keys().filter(|_| bytes > 0) {
             self.require_room(*node, bytes, &added, "add space there, or use fewer shards")?;
         }
-        self.step(format!(
-            "start {added} on every node, each with a thread and a 256 MiB journal"
-        ));
+        self.step(format!("start {added} on every node, each with a thread and a 256 MiB journal"));
         self.step("place new logs on the emptiest shards; existing logs stay");
-        self.plan
-            .warnings
-            .push("the shard count cannot be lowered again".into());
+        self.plan.warnings.push("the shard count cannot be lowered again".into());
         Ok(Edit::Settings {
             shard_count,
             replace_dead_after_ms: self.catalog.replace_dead_after_ms,
@@ -547,10 +499,7 @@ impl Planner<'_> {
             ));
         };
         self.plan.summary = format!("cancel operation {id} ({})", running.summary);
-        self.step(format!(
-            "keep the new voters of {}",
-            counted(running.logs_done, "moved log")
-        ));
+        self.step(format!("keep the new voters of {}", counted(running.logs_done, "moved log")));
         self.step(format!(
             "keep or restore the old voters of {}",
             counted(running.logs_total - running.logs_done, "log")
@@ -587,10 +536,7 @@ impl Planner<'_> {
         if !topology.has_catalog() {
             self.step("start the catalog");
         }
-        self.step(format!(
-            "raise the feature level from {} to {}",
-            topology.level.0, level.0
-        ));
+        self.step(format!("raise the feature level from {} to {}", topology.level.0, level.0));
         self.plan
             .warnings
             .push("releases before 0.1.5 cannot open the data directories afterwards".into());

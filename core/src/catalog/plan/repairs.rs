@@ -56,11 +56,7 @@ impl Planner<'_> {
             self.step("also add missing replicas, repair racks, and relieve nearly full disks");
         } else if dead.is_none() {
             self.step("never move a replica automatically");
-            let running = self
-                .catalog
-                .running
-                .iter()
-                .filter(|it| it.automatic.is_some());
+            let running = self.catalog.running.iter().filter(|it| it.automatic.is_some());
             let warning = |id| format!("operation {id} goes on, until 'ringwood op cancel'");
             self.plan.warnings.extend(running.map(|it| warning(it.id)));
         }
@@ -127,10 +123,8 @@ impl Planner<'_> {
         let moves = self.moves(&placer, targets, Vec::new(), Vec::new())?;
         let names = self.catalog.names(dead);
         if moves.targets.is_empty() && left.is_empty() {
-            let (reason, fix) = (
-                format!("there is no replica on {names}"),
-                "see 'ringwood member list'",
-            );
+            let (reason, fix) =
+                (format!("there is no replica on {names}"), "see 'ringwood member list'");
             return Err(Refusal::new(Check::NotFound, reason, fix));
         }
         let (cramped, lost): (Vec<_>, Vec<_>) = left.iter().partition(|it| placer.can_move(**it));

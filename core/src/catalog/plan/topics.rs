@@ -24,10 +24,8 @@ impl Planner<'_> {
         }
         let catalog = self.catalog;
         let logs = BTreeMap::from_iter(catalog.user_logs().map(|(_, it)| (&*it.name, it)));
-        let (mut new, mut heirs) = (
-            BTreeSet::from_iter(names.iter().map(String::as_str)),
-            Vec::new(),
-        );
+        let (mut new, mut heirs) =
+            (BTreeSet::from_iter(names.iter().map(String::as_str)), Vec::new());
         let mut all = Vec::new();
         for topic in BTreeSet::from_iter(names.iter().filter_map(|it| topic_of(it))) {
             let [first, second] = [0, 1].map(|it| logs.get(&*format!("{topic}-{it}")).copied());
@@ -43,10 +41,7 @@ impl Planner<'_> {
             added.iter().for_each(|it| _ = new.remove(&**it));
             let mut inherited = options.following(model, &[&Log::default()]);
             // Logs with the default count grow with the cluster.
-            let count = model
-                .wanted
-                .map(usize::from)
-                .filter(|it| *it <= model.voters.len());
+            let count = model.wanted.map(usize::from).filter(|it| *it <= model.voters.len());
             let count = count.filter(|it| *it != REPLICA_COUNT_DEFAULT || model.has_spare);
             if options.replicas.is_none() && count.is_some() {
                 (inherited.replicas, inherited.has_spare) = (count, model.has_spare);
@@ -68,10 +63,7 @@ impl Planner<'_> {
                 "create each topic's partitions on their own",
             ));
         }
-        self.step(format!(
-            "give {} the settings of the other partitions",
-            listed(&heirs)
-        ));
+        self.step(format!("give {} the settings of the other partitions", listed(&heirs)));
         Ok(all[0])
     }
 
@@ -92,11 +84,7 @@ impl Planner<'_> {
         logs.retain(|it| !is_restoring && options.following(first, &[it]) != options);
         if !logs.is_empty() {
             let names = Vec::from_iter(logs.iter().map(|it| it.name.clone()));
-            self.step(format!(
-                "give {} the settings of {}",
-                listed(&names),
-                first.name
-            ));
+            self.step(format!("give {} the settings of {}", listed(&names), first.name));
         }
         options.following(first, &logs)
     }

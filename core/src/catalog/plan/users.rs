@@ -19,11 +19,7 @@ fn described(grants: &[Grant]) -> String {
 impl Planner<'_> {
     pub(super) fn grant(&mut self, name: &str, grants: &[Grant]) -> Result<Edit, Refusal> {
         if grants.is_empty() {
-            return Err(Refusal::new(
-                Check::Invalid,
-                "no grant was given",
-                "give at least one",
-            ));
+            return Err(Refusal::new(Check::Invalid, "no grant was given", "give at least one"));
         }
         grants.iter().try_for_each(Grant::validate)?;
         if grants.iter().any(|it| it.resource == Resource::Transaction) {
@@ -47,11 +43,7 @@ impl Planner<'_> {
                 "user {name} would have {} grants, and the limit is {GRANT_COUNT_MAX}",
                 user.grants.len()
             );
-            return Err(Refusal::new(
-                Check::Limit,
-                reason,
-                "use fewer, shorter prefixes",
-            ));
+            return Err(Refusal::new(Check::Limit, reason, "use fewer, shorter prefixes"));
         }
         self.warn_of_reach(name, grants);
         self.plan.summary = format!("grant {name} {}", described(grants));
@@ -60,10 +52,8 @@ impl Planner<'_> {
 
     fn warn_of_reach(&mut self, name: &str, grants: &[Grant]) {
         let logs = BTreeSet::from_iter(self.catalog.user_logs().map(|(_, it)| it.name.as_str()));
-        let first_covered = |it: &Grant| {
-            logs.iter()
-                .find(|log| it.covers(it.right, Resource::Log, log))
-        };
+        let first_covered =
+            |it: &Grant| logs.iter().find(|log| it.covers(it.right, Resource::Log, log));
         for grant in grants {
             self.plan.warnings.extend(grant.warning(name, &logs));
             if grant.resource == Resource::Log
@@ -72,9 +62,9 @@ impl Planner<'_> {
                 && let Some(log) = first_covered(&grant.counterpart())
             {
                 let flag = if grant.is_topic { "--logs" } else { "--topics" };
-                self.plan.warnings.push(format!(
-                    "{grant} does not cover the log {log}; {flag} would"
-                ));
+                self.plan
+                    .warnings
+                    .push(format!("{grant} does not cover the log {log}; {flag} would"));
             }
         }
     }
@@ -85,10 +75,7 @@ impl Planner<'_> {
         for grant in named {
             let own = user.grants.get(grant);
             let takes_other = !grant.is_exact && (grant.is_topic || own.is_none());
-            let other = user
-                .grants
-                .get(&grant.counterpart())
-                .filter(|_| takes_other);
+            let other = user.grants.get(&grant.counterpart()).filter(|_| takes_other);
             if own.or(other).is_none() {
                 return Err(Refusal::new(
                     Check::NotFound,
@@ -114,9 +101,7 @@ impl Planner<'_> {
             self.plan.warnings.push(format!("{name} keeps {it}"));
         }
         for it in grants.iter().filter(remains) {
-            self.plan
-                .warnings
-                .push(format!("another grant still gives {name} {it}"));
+            self.plan.warnings.push(format!("another grant still gives {name} {it}"));
         }
         self.plan.summary = format!("revoke from {name} {}", described(&grants));
         self.set_user(name, Some(user))
@@ -148,8 +133,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn change_access(&mut self, changes: &[AccessChange]) -> Result<Edit, Refusal> {
-        self.catalog
-            .require_level(Level::V3, "ACLs, quotas and passwords from Kafka clients")?;
+        self.catalog.require_level(Level::V3, "ACLs, quotas and passwords from Kafka clients")?;
         self.catalog.policy.check_changes(changes)?;
         for change in changes {
             if let AccessChange::RevokeCertificate(id) = change {
@@ -167,10 +151,7 @@ impl Planner<'_> {
         if let Some((node, _)) = health.certificates.iter().find(|it| *it.1 == id) {
             return Err(Refusal::new(
                 Check::Conflict,
-                format!(
-                    "node {} is running with certificate {id}",
-                    catalog.names([node])
-                ),
+                format!("node {} is running with certificate {id}", catalog.names([node])),
                 "first give it a new one from 'ringwood cert issue --force', or stop or remove the node",
             ));
         }
@@ -193,12 +174,7 @@ impl Planner<'_> {
                 "see 'ringwood user list'",
             )
         };
-        self.catalog
-            .policy
-            .users
-            .get(name)
-            .cloned()
-            .ok_or_else(missing)
+        self.catalog.policy.users.get(name).cloned().ok_or_else(missing)
     }
 
     fn existing_or_new(&mut self, name: &str) -> Result<User, Refusal> {
@@ -208,11 +184,7 @@ impl Planner<'_> {
         check_user_name(name)?;
         if self.catalog.policy.users.len() >= USER_COUNT_MAX {
             let reason = format!("the cluster has {USER_COUNT_MAX} users, which is the limit");
-            return Err(Refusal::new(
-                Check::Limit,
-                reason,
-                "delete users that are not needed",
-            ));
+            return Err(Refusal::new(Check::Limit, reason, "delete users that are not needed"));
         }
         self.step(format!("create user {name}"));
         Ok(match self.catalog.topology.level >= Level::V3 {
@@ -222,12 +194,7 @@ impl Planner<'_> {
     }
 
     fn set_user(&mut self, name: &str, user: Option<User>) -> Result<Edit, Refusal> {
-        let admins = self
-            .catalog
-            .policy
-            .users
-            .iter()
-            .filter(|(_, it)| it.is_admin());
+        let admins = self.catalog.policy.users.iter().filter(|(_, it)| it.is_admin());
         if admins.map(|(name, _)| name).eq([name]) && !user.as_ref().is_some_and(User::is_admin) {
             let fix = "first run 'ringwood user grant OTHER admin --cluster'";
             return Err(Refusal::new(
@@ -237,9 +204,6 @@ impl Planner<'_> {
             ));
         }
         self.step("store the change in the catalog; it also applies to open connections");
-        Ok(Edit::SetUser {
-            name: name.to_owned(),
-            user,
-        })
+        Ok(Edit::SetUser { name: name.to_owned(), user })
     }
 }

@@ -9,19 +9,11 @@ fn start(cluster: &mut Cluster, homes: [u32; 3]) -> usize {
     for (node, home) in nodes.clone().chain(nodes.clone()) {
         let archive = cluster.state().require_archive().unwrap();
         if archive.needs_report(node, home, is_cut_off) {
-            cluster
-                .commit(Action::UseArchive {
-                    node,
-                    home,
-                    is_cut_off,
-                })
-                .unwrap();
+            cluster.commit(Action::UseArchive { node, home, is_cut_off }).unwrap();
         }
     }
     let archive = cluster.state().require_archive().unwrap();
-    nodes
-        .filter(|(node, home)| archive.confirms(*node, *home))
-        .count()
+    nodes.filter(|(node, home)| archive.confirms(*node, *home)).count()
 }
 
 #[test]

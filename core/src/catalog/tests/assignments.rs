@@ -36,9 +36,7 @@ fn a_factor_of_two_reads_back_through_member_changes_and_a_restore() {
     assert_eq!(cluster.listed("b"), [2, 1]);
     let leader = cluster.named("a").voters[2];
     assert_eq!(cluster.named("a").listed_replicas(Some(leader))[0], leader);
-    cluster
-        .change(Change::RemoveMembers(names("n", [2])))
-        .unwrap();
+    cluster.change(Change::RemoveMembers(names("n", [2]))).unwrap();
     while !cluster.state().is_settled() {
         assert_eq!(["a", "b"].map(|it| cluster.listed(it).len()), [2, 2]);
         cluster.report();
@@ -60,10 +58,7 @@ fn a_factor_of_two_reads_back_through_member_changes_and_a_restore() {
     for (_, log) in restored.user_logs().chain(cluster.state().user_logs()) {
         assert_eq!((log.voters.len(), log.listed_replicas(None).len()), (3, 2));
     }
-    cluster.finish(Change::AlterLogs(
-        vec!["b".into()],
-        LogOptions::default().replicas(3),
-    ));
+    cluster.finish(Change::AlterLogs(vec!["b".into()], LogOptions::default().replicas(3)));
     assert_eq!(cluster.listed("b"), [1, 3, 4]);
 }
 
@@ -90,10 +85,7 @@ fn bad_assignments_are_refused_and_level_2_stores_none() {
     assert_eq!(cluster.change(uneven), Err(Check::Invalid));
     assert_eq!(cluster.change(reassign("log0", &[])), Err(Check::NotFound));
     cluster.health.down.insert(NodeId(2));
-    assert_eq!(
-        cluster.change(reassign("log0", &[2])),
-        Err(Check::NoMajority)
-    );
+    assert_eq!(cluster.change(reassign("log0", &[2])), Err(Check::NoMajority));
     cluster.change(replace(2, 4)).unwrap();
     assert_eq!(cluster.change(reassign("log0", &[1])), Err(Check::Conflict));
 
@@ -170,10 +162,7 @@ fn each_log_ends_on_its_last_assignment_that_was_not_cancelled() {
             }
         }
     }
-    assert!(
-        cancelled_count > 100 && outdated_count > 20,
-        "{cancelled_count} {outdated_count}"
-    );
+    assert!(cancelled_count > 100 && outdated_count > 20, "{cancelled_count} {outdated_count}");
 }
 
 #[test]

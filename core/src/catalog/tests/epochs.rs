@@ -15,11 +15,7 @@ fn apply(catalog: &mut Catalog, epoch: u64, action: Action) {
 }
 
 fn progress(node: u64, settled: Vec<(GroupId, Settled)>) -> Action {
-    Action::Progress {
-        node: NodeId(node),
-        applied: u64::MAX,
-        settled,
-    }
+    Action::Progress { node: NodeId(node), applied: u64::MAX, settled }
 }
 
 fn points(catalog: &Catalog, name: &str) -> Vec<(i32, u64)> {
@@ -31,11 +27,7 @@ fn points(catalog: &Catalog, name: &str) -> Vec<(i32, u64)> {
 #[test]
 fn two_restores_of_one_backup_get_the_epochs_of_their_starts() {
     let cluster = Cluster::new(3, 1);
-    let nodes = [Voter {
-        id: NodeId(1),
-        name: "n1".into(),
-        address: "h:1".into(),
-    }];
+    let nodes = [Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() }];
     let ends = BTreeMap::from([(GroupId(1), 7)]);
     // The last start has a clock that is behind the backup's.
     for (start, epoch) in [(200, 200), (300, 300), (50, 100)] {
@@ -69,11 +61,7 @@ fn a_recovery_starts_an_epoch_in_forced_and_in_later_logs() {
         apply(&mut catalog, 200, progress(node, Vec::new()));
     }
     let settled = catalog.topology.logs.iter().map(|(group, log)| {
-        let settled = Settled {
-            epoch: log.epoch,
-            offset: 7,
-            ..Settled::default()
-        };
+        let settled = Settled { epoch: log.epoch, offset: 7, ..Settled::default() };
         (*group, settled)
     });
     let action = progress(1, settled.collect());
@@ -121,11 +109,7 @@ fn an_accepted_loss_starts_one_epoch_where_the_winning_replica_ends() {
     for (unsure_count, expected) in [(1, vec![]), (2, vec![(100, 70)])] {
         let (mut catalog, mut health) = (Cluster::new(3, 1).state().clone(), Health::default());
         for (node, term, index) in [(1, 1, 9), (2, 2, 7), (3, 2, 6)] {
-            let end = ReplicaEnd {
-                term: Term(term),
-                index: Index(index),
-                offset: 10 * index,
-            };
+            let end = ReplicaEnd { term: Term(term), index: Index(index), offset: 10 * index };
             let replica = ReplicaSummary {
                 group: GroupId(1),
                 is_healthy: node > unsure_count,
@@ -135,12 +119,7 @@ fn an_accepted_loss_starts_one_epoch_where_the_winning_replica_ends() {
             health.observe(NodeId(node), &[replica]);
         }
         for now in [100, 200] {
-            change(
-                &mut catalog,
-                now,
-                Change::StartEpochs(names("log", [0])),
-                &health,
-            );
+            change(&mut catalog, now, Change::StartEpochs(names("log", [0])), &health);
         }
         assert_eq!(points(&catalog, "log0"), expected);
     }
@@ -151,23 +130,11 @@ fn an_upgrade_commits_an_identity_and_nothing_new_is_stored_before_it() {
     let (mut catalog, health) = (Cluster::new(3, 1).state().clone(), Health::default());
     assert_ne!(catalog.topology.identity, 0);
     (catalog.topology.level, catalog.topology.identity) = (Level::V3, 0);
-    let (user, grants) = (
-        "bob".into(),
-        vec![access::Grant::cluster(access::Right::Read)],
-    );
+    let (user, grants) = ("bob".into(), vec![access::Grant::cluster(access::Right::Read)]);
     change(&mut catalog, 1, Change::Grant { user, grants }, &health);
-    change(
-        &mut catalog,
-        1,
-        Change::DeleteLogs(names("log", [0])),
-        &health,
-    );
+    change(&mut catalog, 1, Change::DeleteLogs(names("log", [0])), &health);
     let stored = |it: &Catalog| {
-        (
-            it.topology.identity,
-            it.topology.restriction_revision,
-            it.deleted_epochs.len(),
-        )
+        (it.topology.identity, it.topology.restriction_revision, it.deleted_epochs.len())
     };
     assert_eq!(stored(&catalog), (0, 0, 0));
     let id = catalog.topology.revision;

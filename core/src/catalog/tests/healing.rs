@@ -18,12 +18,7 @@ impl Watched {
     fn new(mut cluster: Cluster) -> Self {
         cluster.finish(Change::HealAfter(Some(Duration::from_secs(10))));
         let healer = Healer::default();
-        Self {
-            cluster,
-            healer,
-            seconds: 0,
-            is_slow: false,
-        }
+        Self { cluster, healer, seconds: 0, is_slow: false }
     }
 
     /// Lets time pass while these nodes have shut down. Returns the changes that the cluster has made.
@@ -82,13 +77,8 @@ fn a_rebuild_that_meets_lost_blocks_starts_again_without_their_log() {
     assert!(it.pass(1, &[1]).concat().starts_with("cancel operation"));
     it.is_slow = false;
     assert_eq!(it.pass(30, &[1]), [REBUILD]);
-    assert_eq!(
-        it.cluster.state().logs_on(&[NodeId(1)]),
-        [CATALOG, GroupId(1)]
-    );
-    let refusal = it
-        .cluster
-        .change(Change::AlterLogs(names("log", [0]), replicas(4)));
+    assert_eq!(it.cluster.state().logs_on(&[NodeId(1)]), [CATALOG, GroupId(1)]);
+    let refusal = it.cluster.change(Change::AlterLogs(names("log", [0]), replicas(4)));
     assert_eq!(refusal.unwrap_err(), Check::Invalid);
 }
 
@@ -110,10 +100,7 @@ fn break_n4(cluster: &mut Cluster, fault: &str) {
     let peers = own.iter().filter_map(Obstacle::peer);
     cluster.health.obstacles = peers.map(|it| (it, vec![link(4)])).collect();
     cluster.health.obstacles.insert(NodeId(4), own);
-    cluster
-        .health
-        .suspect
-        .extend((fault == "silent").then_some(NodeId(4)));
+    cluster.health.suspect.extend((fault == "silent").then_some(NodeId(4)));
     if fault == "drained" {
         cluster.finish(Change::Drain("n4".into()));
     }
@@ -137,10 +124,7 @@ fn commands_copy_nothing_to_a_half_broken_node_unless_they_name_it() {
         ("---------", moved(5)),
         ("wwwwww+++", moved(4)),
         ("---------", Change::CreateLogs(n(0), replicas(3))),
-        (
-            "---------",
-            Change::AlterLogs(names("log", [0]), replicas(4)),
-        ),
+        ("---------", Change::AlterLogs(names("log", [0]), replicas(4))),
     ] {
         let cells = faults().map(|fault| {
             let mut cluster = Cluster::new(5, 1);
@@ -190,8 +174,7 @@ fn a_target_that_stops_working_is_replaced_unless_the_operator_named_it() {
 fn a_broken_link_neither_carries_a_copy_nor_restarts_a_rebuild() {
     let mut it = Watched::new(Cluster::new(6, 0));
     let create = Change::CreateLogs(names("log", [0]), replicas(3));
-    it.cluster
-        .finish(create.with_assignment(vec![[4, 1, 3].map(NodeId).into()]));
+    it.cluster.finish(create.with_assignment(vec![[4, 1, 3].map(NodeId).into()]));
     (it.is_slow, it.cluster.health.leaders) = (true, [(GroupId(1), NodeId(4))].into());
     break_n4(&mut it.cluster, "link");
     assert_eq!(it.pass(20, &[1]).len(), 1);
@@ -230,15 +213,8 @@ fn a_node_keeps_the_logs_whose_majorities_it_reaches() {
     let mut it = Watched::new(Cluster::in_racks("abcabc"));
     it.cluster.create_topic("t", 24, replicas(3));
     // One of the node's logs gets another peer in the same rack.
-    let log = (1..=24)
-        .rfind(|log| it.cluster.holders(*log).contains(&4))
-        .unwrap();
-    let from = it
-        .cluster
-        .holders(log)
-        .into_iter()
-        .find(|it| *it != 4)
-        .unwrap();
+    let log = (1..=24).rfind(|log| it.cluster.holders(*log).contains(&4)).unwrap();
+    let from = it.cluster.holders(log).into_iter().find(|it| *it != 4).unwrap();
     let (name, to) = (format!("t-{}", log - 1), NodeId((from + 2) % 6 + 1));
     (it.cluster).finish(Change::MoveReplica(name, NodeId(from), to));
     let before = Vec::from_iter((1..=24).map(|log| (log, it.cluster.holders(log))));
@@ -276,10 +252,7 @@ fn a_full_disk_is_not_relieved_at_the_cost_of_a_rack() {
         let before = rack_counts(&it);
         it.pass(60, &[]);
         let after = rack_counts(&it);
-        assert!(
-            before.iter().zip(&after).all(|(old, new)| new >= old),
-            "{before:?} {after:?}"
-        );
+        assert!(before.iter().zip(&after).all(|(old, new)| new >= old), "{before:?} {after:?}");
     }
 }
 
@@ -298,10 +271,7 @@ fn a_rack_is_repaired_once_its_node_is_steady() {
     assert_eq!(it.pass(60, &[3]), [""; 0]);
     let plan = it.cluster.finish(Change::RebuildMembers(names("n", [3])));
     assert_eq!((plan.logs_moved, it.cluster.loads()[2]), (7, 0));
-    assert_eq!(
-        it.cluster.change(Change::RebuildMembers(names("n", [2]))),
-        Err(Check::Invalid)
-    );
+    assert_eq!(it.cluster.change(Change::RebuildMembers(names("n", [2]))), Err(Check::Invalid));
 }
 
 #[test]
@@ -355,10 +325,7 @@ fn a_rebuild_cancels_only_an_operation_that_does_not_restore_the_replicas() {
         let attempt = |_| it.cluster.change(Change::ReplaceDead(vec![NodeId(5)])).ok();
         let made = Vec::from_iter((0..3).filter_map(attempt).map(|it| it.summary));
         assert_eq!(made.len(), expected, "{made:?}");
-        assert!(
-            made.first()
-                .is_none_or(|it| it.ends_with("to rebuild the replicas of n5"))
-        );
+        assert!(made.first().is_none_or(|it| it.ends_with("to rebuild the replicas of n5")));
     }
 }
 

@@ -20,25 +20,14 @@ fn a_node_joins_only_a_history_that_continues_its_own() {
     use FollowError::{OtherRecovery, RecoveredFromOlder, ShutOut};
     let mut cluster = Cluster::new(3, 1);
     let old = cluster.state().clone();
-    cluster.finish(Change::CreateLogs(
-        names("late", [0]),
-        LogOptions::default(),
-    ));
+    cluster.finish(Change::CreateLogs(names("late", [0]), LogOptions::default()));
     let newer = cluster.state();
     let waiting = recovered(&old, 1, &[2], None);
-    let (first, second) = (
-        recovered(&old, 1, &[2], Some(3)),
-        recovered(&old, 2, &[1], Some(4)),
-    );
-    let (again, twice) = (
-        recovered(&first, 1, &[2], Some(5)),
-        recovered(&waiting, 1, &[2], Some(5)),
-    );
+    let (first, second) = (recovered(&old, 1, &[2], Some(3)), recovered(&old, 2, &[1], Some(4)));
+    let (again, twice) =
+        (recovered(&first, 1, &[2], Some(5)), recovered(&waiting, 1, &[2], Some(5)));
     assert_eq!(era_of(first.settings_revision()), 1);
-    assert!(are_rivals(
-        first.topology.revision,
-        second.topology.revision
-    ));
+    assert!(are_rivals(first.topology.revision, second.topology.revision));
     assert!(again.former_nodes().keys().eq([&NodeId(3)]));
     let cases = [
         (&old, 2, &first, Ok(true)),
@@ -70,8 +59,5 @@ fn a_lineage_of_release_0_1_5_is_judged_by_its_start() {
         let peer = serde_json::json!({"era": 1, "recovered_by": [time, NodeId(1)]});
         own.check_lineage(NodeId(2), &serde_json::from_value(peer).unwrap())
     };
-    assert_eq!(
-        [3, 5].map(verdict),
-        [Err(FollowError::OtherRecovery), Ok(())]
-    );
+    assert_eq!([3, 5].map(verdict), [Err(FollowError::OtherRecovery), Ok(())]);
 }

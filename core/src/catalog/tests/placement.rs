@@ -8,12 +8,7 @@ impl Cluster {
     fn at(mut self, level: Level) -> Self {
         let mut state = self.state().clone();
         state.topology.level = level;
-        for log in state
-            .topology
-            .logs
-            .values_mut()
-            .filter(|_| level < Level::V2)
-        {
+        for log in state.topology.logs.values_mut().filter(|_| level < Level::V2) {
             Arc::make_mut(log).wanted = None;
         }
         self.follower = Follower::new(state);
@@ -89,10 +84,7 @@ fn below_level_2_nothing_is_stored_and_counts_chosen_in_a_large_cluster_stay() {
     cluster.finish(Change::AlterLogs(names("log", [1]), replicas(2)));
     cluster.add(4);
     assert_eq!(cluster.counts(), [3, 1, 2]);
-    for bytes in cluster.records[first..]
-        .iter()
-        .chain([&cluster.state().encode()])
-    {
+    for bytes in cluster.records[first..].iter().chain([&cluster.state().encode()]) {
         assert!(!String::from_utf8_lossy(bytes).contains("wanted"));
     }
     let mut cluster = cluster.at(Level::V2);
@@ -107,9 +99,7 @@ fn growth_skips_even_counts_and_waits_for_nodes_that_are_down() {
     let mut state = cluster.state().clone();
     state.recover(UnixSeconds(2), NodeId(1), &[]).unwrap();
     cluster.follower = Follower::new(state);
-    cluster
-        .follower
-        .attach(cluster.records.len() as u64, UnixSeconds(3));
+    cluster.follower.attach(cluster.records.len() as u64, UnixSeconds(3));
     cluster.settle();
     assert_eq!((cluster.counts(), cluster.wanted()), (vec![1, 1], vec![5]));
     cluster.add(6);
@@ -169,11 +159,7 @@ fn optional_moves_use_only_the_room_that_there_is() {
     cluster.set_sizes(100);
     cluster.set_free(4, 1750);
     cluster.add(4);
-    assert_eq!(
-        cluster.loads()[3],
-        2,
-        "a third would leave it short of space"
-    );
+    assert_eq!(cluster.loads()[3], 2, "a third would leave it short of space");
 }
 
 #[test]
@@ -222,11 +208,7 @@ fn an_operation_waits_only_for_what_it_needs() {
     cluster.health.down = [NodeId(1), NodeId(2)].into();
     assert_eq!(
         cluster.waits(),
-        [
-            "n1, which is unreachable",
-            "n2, which is unreachable",
-            "a leader of log0"
-        ]
+        ["n1, which is unreachable", "n2, which is unreachable", "a leader of log0"]
     );
 }
 
@@ -246,10 +228,7 @@ fn a_kept_log_has_the_replicas_and_the_lifetime_of_its_main_log() {
                 count += 1;
             }
         }
-        assert_eq!(
-            state.topology.logs.len(),
-            1 + state.user_logs().count() + count
-        );
+        assert_eq!(state.topology.logs.len(), 1 + state.user_logs().count() + count);
         count
     };
     cluster.finish(create);
@@ -260,17 +239,12 @@ fn a_kept_log_has_the_replicas_and_the_lifetime_of_its_main_log() {
         assert_eq!(pair_count(&cluster), 6);
     }
     cluster.finish(Change::AlterLogs(names("log", [1, 7]), replicas(5)));
-    cluster
-        .change(Change::RemoveMembers(names("n", [1])))
-        .unwrap();
+    cluster.change(Change::RemoveMembers(names("n", [1]))).unwrap();
     let turn_on = Change::AlterLogs(names("log", [7]), compacted);
     assert_eq!(cluster.change(turn_on.clone()), Err(Check::Conflict));
     cluster.settle();
     cluster.finish(turn_on);
-    cluster.finish(Change::AlterLogs(
-        names("log", [2]),
-        compacted.compact(false),
-    ));
+    cluster.finish(Change::AlterLogs(names("log", [2]), compacted.compact(false)));
     assert_eq!(pair_count(&cluster), 7);
     cluster.finish(Change::DeleteLogs(names("log", [2, 7])));
     assert_eq!(pair_count(&cluster), 5);

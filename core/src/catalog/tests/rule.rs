@@ -10,23 +10,14 @@ impl Cluster {
         let mut cluster = Self::new(racks.len() as u64, 0);
         for (id, rack) in (1..).zip(racks.chars()) {
             let (node, address, rack) = (NodeId(id), format!("h:{id}"), rack.into());
-            cluster
-                .commit(Action::Announce {
-                    node,
-                    address,
-                    rack,
-                })
-                .unwrap();
+            cluster.commit(Action::Announce { node, address, rack }).unwrap();
         }
         cluster.finish(Change::BalanceReplicas);
         cluster
     }
 
     pub(super) fn create_topic(&mut self, name: &str, count: u64, options: LogOptions) -> Plan {
-        self.finish(Change::CreateLogs(
-            names(&format!("{name}-"), 0..count),
-            options,
-        ))
+        self.finish(Change::CreateLogs(names(&format!("{name}-"), 0..count), options))
     }
 
     fn bytes_on(&self, node: NodeId) -> u64 {
@@ -39,10 +30,7 @@ impl Cluster {
     pub(super) fn report_disks(&mut self, size: impl Fn(u64) -> u64) {
         let disk = |id: &NodeId| {
             let size = size(id.0) * MIB;
-            (
-                *id,
-                Disk::new(size.checked_sub(self.bytes_on(*id)).expect("it fits"), size),
-            )
+            (*id, Disk::new(size.checked_sub(self.bytes_on(*id)).expect("it fits"), size))
         };
         self.health.disks = self.state().members.keys().map(disk).collect();
     }
@@ -61,9 +49,7 @@ impl Cluster {
     fn assert_spread(&self, topic: &str, seed: u64) {
         let (state, mut racks) = (self.state(), BTreeMap::<_, Vec<_>>::new());
         for node in state.members.keys() {
-            let logs = state
-                .user_logs()
-                .filter(|it| topic_of(&it.1.name) == Some(topic));
+            let logs = state.user_logs().filter(|it| topic_of(&it.1.name) == Some(topic));
             let count = logs.filter(|it| it.1.voters.contains(node)).count();
             racks.entry(state.rack_of(*node)).or_default().push(count);
         }
@@ -93,32 +79,21 @@ fn random_clusters_follow_the_rule_through_every_change() {
         for topic in &topics {
             let options = replicas([3, 3, 5][below(3) as usize]).compact(below(4) == 0);
             let drained = (below(2) == 0).then(|| format!("n{}", 1 + below(count)));
-            drained
-                .iter()
-                .for_each(|it| drop(cluster.finish(Change::Drain(it.clone()))));
-            cluster
-                .health
-                .suspect
-                .extend((below(4) == 0).then(|| NodeId(1 + below(count))));
+            drained.iter().for_each(|it| drop(cluster.finish(Change::Drain(it.clone()))));
+            cluster.health.suspect.extend((below(4) == 0).then(|| NodeId(1 + below(count))));
             cluster.create_topic(topic, 1 + below(20), options);
             assert_eq!(cluster.exposed(), [""; 0], "seed {seed}");
             if std::mem::take(&mut cluster.health.suspect).is_empty() && drained.is_none() {
                 cluster.assert_spread(topic, seed);
             }
-            drained
-                .iter()
-                .for_each(|it| drop(cluster.finish(Change::Undrain(it.clone()))));
+            drained.iter().for_each(|it| drop(cluster.finish(Change::Undrain(it.clone()))));
         }
         let groups = Vec::from_iter(cluster.state().user_logs().map(|it| it.0));
         let size = |group| (group, (below(3) * MIB) << below(10));
         cluster.health.sizes = groups.into_iter().map(size).collect();
         let disk_size = |id| (1 + (id + seed) % 3) << 20;
         for (id, rack) in (count + 1..).zip(&racks[count as usize..]) {
-            let rack = if rack_count == 0 {
-                String::new()
-            } else {
-                rack.to_string()
-            };
+            let rack = if rack_count == 0 { String::new() } else { rack.to_string() };
             cluster.change(register(id, id, id, &rack)).unwrap();
         }
         let changes = [
@@ -132,17 +107,10 @@ fn random_clusters_follow_the_rule_through_every_change() {
             assert_eq!(cluster.exposed(), [""; 0], "seed {seed}: {change:?}");
             cluster.report_disks(disk_size);
             let moved = cluster.finish(Change::BalanceReplicas).logs_moved;
-            assert!(
-                moved == 0 || !matches!(change, Change::AddMembers(_)),
-                "seed {seed}"
-            );
+            assert!(moved == 0 || !matches!(change, Change::AddMembers(_)), "seed {seed}");
             topics.iter().for_each(|it| cluster.assert_spread(it, seed));
             cluster.report_disks(disk_size);
-            assert_eq!(
-                cluster.finish(Change::BalanceReplicas).logs_moved,
-                0,
-                "seed {seed}"
-            );
+            assert_eq!(cluster.finish(Change::BalanceReplicas).logs_moved, 0, "seed {seed}");
         }
         assert_eq!(cluster.holders(1), [1, 2, 3], "seed {seed}");
     }
@@ -158,11 +126,7 @@ fn random_clusters_get_bytes_by_capacity_and_overfill_no_disk() {
         let total = cluster.bytes_on(NodeId(1)) / MIB;
         // The old nodes are nearly full.
         let disk_size = |id| {
-            if id <= 3 {
-                total * 21 / 20
-            } else {
-                total / (1 + (id + seed) % 2)
-            }
+            if id <= 3 { total * 21 / 20 } else { total / (1 + (id + seed) % 2) }
         };
         (4..=7).for_each(|id| drop(cluster.change(register(id, id, id, ""))));
         cluster.report_disks(disk_size);
@@ -170,21 +134,11 @@ fn random_clusters_get_bytes_by_capacity_and_overfill_no_disk() {
         let mean = 3.0 * total as f64 / (1..=7).map(disk_size).sum::<u64>() as f64;
         for id in 1..=7 {
             let fill = (cluster.bytes_on(NodeId(id)) / MIB) as f64 / disk_size(id) as f64;
-            assert!(
-                (0.9..1.1).contains(&(fill / mean)),
-                "seed {seed}: n{id} {fill} {mean}"
-            );
+            assert!((0.9..1.1).contains(&(fill / mean)), "seed {seed}: n{id} {fill} {mean}");
         }
-        assert_eq!(
-            plan.bytes,
-            (4..=7).map(|id| cluster.bytes_on(NodeId(id))).sum::<u64>()
-        );
+        assert_eq!(plan.bytes, (4..=7).map(|id| cluster.bytes_on(NodeId(id))).sum::<u64>());
         cluster.report_disks(disk_size);
-        assert_eq!(
-            cluster.finish(Change::BalanceReplicas).logs_moved,
-            0,
-            "seed {seed}"
-        );
+        assert_eq!(cluster.finish(Change::BalanceReplicas).logs_moved, 0, "seed {seed}");
     }
 }
 
@@ -201,9 +155,7 @@ fn gossip_yields_to_racks_unless_a_new_log_could_not_start() {
     assert_eq!(plan.warnings, ["the loss of one rack would stop u-0"]);
     assert_eq!(cluster.state().rack_risks(), [("u-0".into(), "a".into())]);
     cluster.health.suspect.clear();
-    let tolerated = cluster
-        .finish(Change::BalanceReplicas)
-        .rack_failures_tolerated;
+    let tolerated = cluster.finish(Change::BalanceReplicas).rack_failures_tolerated;
     assert_eq!(tolerated.map(|it| (it.before, it.after)), Some((0, 1)));
     let stop =
         |ids: &[u64]| (cluster.state()).check_stop(&names("n", ids.to_vec()), Health::default());
@@ -219,9 +171,7 @@ fn a_new_log_avoids_a_disk_that_the_moves_under_way_will_fill() {
     cluster.set_free(5, 10_000);
     cluster.change(replace(1, 5)).unwrap();
     cluster.health.sizes.clear();
-    cluster
-        .change(Change::CreateLogs(names("u-", 0..4), replicas(3)))
-        .unwrap();
+    cluster.change(Change::CreateLogs(names("u-", 0..4), replicas(3))).unwrap();
     assert!((5..=8).all(|group| cluster.holders(group) == [2, 3, 4]));
 }
 
@@ -240,19 +190,11 @@ fn a_namesake_and_a_restored_cluster_keep_their_racks() {
     let mut spread = Spread::default();
     for racks in ["aaabbcc", "xyyyyzz"] {
         let state = cluster.state();
-        let new = state.restored(
-            &voters,
-            1,
-            &spread,
-            &BTreeMap::new(),
-            UnixSeconds(1),
-            String::new(),
-        );
+        let new =
+            state.restored(&voters, 1, &spread, &BTreeMap::new(), UnixSeconds(1), String::new());
         assert_eq!(String::from_iter(new.racks().into_values()), racks);
         assert_eq!(new.rack_risks(), []);
-        spread.racks = (names("n", 1..=7)
-            .into_iter()
-            .zip("xyyyyzz".chars().map(String::from)))
-        .collect();
+        spread.racks =
+            (names("n", 1..=7).into_iter().zip("xyyyyzz".chars().map(String::from))).collect();
     }
 }

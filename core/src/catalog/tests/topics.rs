@@ -39,16 +39,12 @@ fn create(names: Vec<String>) -> Change {
 }
 
 fn longest_names(range: std::ops::Range<usize>) -> Vec<String> {
-    range
-        .map(|it| format!("{it:x<LOG_NAME_SIZE_MAX$}"))
-        .collect()
+    range.map(|it| format!("{it:x<LOG_NAME_SIZE_MAX$}")).collect()
 }
 
 fn settings(pairs: &[(&str, Option<&str>)]) -> SettingChanges {
     let pairs = pairs.iter();
-    pairs
-        .map(|(name, value)| ((*name).into(), value.map(String::from)))
-        .collect()
+    pairs.map(|(name, value)| ((*name).into(), value.map(String::from))).collect()
 }
 
 fn acquire(name: &str) -> Command {
@@ -64,10 +60,7 @@ fn acquire(name: &str) -> Command {
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, check: Check, text: &str) {
     let refusal = result.unwrap_err();
-    assert!(
-        refusal.check == check && refusal.to_string().contains(text),
-        "{refusal}"
-    );
+    assert!(refusal.check == check && refusal.to_string().contains(text), "{refusal}");
 }
 
 #[test]
@@ -116,11 +109,7 @@ fn a_planned_creation_fits_in_its_record_and_all_names_in_a_welcome() {
     let [second, third] = [4_000, 8_000]
         .map(|first| plan(&catalog, &create(longest_names(first..first + 3_000))).unwrap());
     apply(&mut catalog, second).unwrap();
-    assert_refused(
-        apply(&mut catalog, third),
-        Check::Limit,
-        "list of all log names",
-    );
+    assert_refused(apply(&mut catalog, third), Check::Limit, "list of all log names");
 }
 
 #[test]
@@ -150,10 +139,7 @@ fn settings_go_to_the_first_log_named_and_granularity_to_all() {
         let crate::topology::Granularity { bytes, millis } = log.granularity;
         format!("{bytes:?} {millis:?} {:?}", log.settings)
     });
-    let expected = [
-        r#"Some(5) Some(1000) {"b": "2", "c": "3"}"#,
-        "Some(5) Some(1000) {}",
-    ];
+    let expected = [r#"Some(5) Some(1000) {"b": "2", "c": "3"}"#, "Some(5) Some(1000) {}"];
     assert_eq!(Vec::from_iter(logs), expected);
 }
 
@@ -165,9 +151,7 @@ fn settings_are_bounded_per_log_and_per_cluster() {
         create(names("t", [number])).with_settings(settings(&[("a", Some(&value))]))
     };
     assert_refused(plan(&catalog, &topic(0, 16 << 10)), Check::Limit, "16384");
-    let many = names("s", 0..65)
-        .into_iter()
-        .map(|it| (it, Some(String::new())));
+    let many = names("s", 0..65).into_iter().map(|it| (it, Some(String::new())));
     let many = create(names("t", 0..1)).with_settings(many.collect());
     assert_refused(plan(&catalog, &many), Check::Limit, "65 settings");
 
@@ -237,10 +221,7 @@ fn golden_entries_give_the_golden_topic() {
     }
     let logs = catalog.topology.logs.range(GroupId(3)..);
     let logs = logs.map(|(_, log)| serde_json::to_string(log).unwrap() + "\n");
-    assert_eq!(
-        String::from_iter(logs),
-        include_str!("../../../tests/golden/catalog_topics.txt")
-    );
+    assert_eq!(String::from_iter(logs), include_str!("../../../tests/golden/catalog_topics.txt"));
 }
 
 #[test]

@@ -21,10 +21,7 @@ impl Producer {
         effects: &mut Effects,
     ) {
         let sealed = &mut self.window[position];
-        assert!(
-            sealed.current.is_none(),
-            "a refused append has no attempt in flight"
-        );
+        assert!(sealed.current.is_none(), "a refused append has no attempt in flight");
         let (sequence, absent) = (sealed.sequence, sealed.refuse(error, effects));
         self.first_failure = self.first_failure.or(error.reason());
         self.break_at(EpochBreak { sequence, absent });
@@ -99,18 +96,10 @@ impl Producer {
     /// Ends the appends whose time is over.
     pub(in crate::client) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
         let expired = |since, extra_time| expiry.of(since, extra_time) <= now;
-        if self
-            .window
-            .front()
-            .is_some_and(|s| expired(s.since, s.extra_time))
-        {
+        if self.window.front().is_some_and(|s| expired(s.since, s.extra_time)) {
             self.restart(effects);
         }
-        while self
-            .queue
-            .front()
-            .is_some_and(|w| expired(w.since, w.extra_time))
-        {
+        while self.queue.front().is_some_and(|w| expired(w.since, w.extra_time)) {
             if let Some(waiting) = self.queue.pop_front() {
                 effects.push(Effect::Appended {
                     token: waiting.token,

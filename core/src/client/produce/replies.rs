@@ -62,19 +62,13 @@ impl Producer {
         effects: &mut Effects,
     ) -> Advice {
         let sealed = &mut self.window[position];
-        let is_current = sealed
-            .current
-            .is_some_and(|current| current.request == request);
+        let is_current = sealed.current.is_some_and(|current| current.request == request);
         if is_current {
             sealed.current = None;
         }
         match self.claim.check(reply.result) {
             AppendResult::Committed { offset, durability } => {
-                let outcome = Outcome::Committed {
-                    offset,
-                    term: reply.term.0,
-                    durability,
-                };
+                let outcome = Outcome::Committed { offset, term: reply.term.0, durability };
                 let end = offset.saturating_add(u64::from(sealed.record_count));
                 sealed.resolve(outcome, effects);
                 self.offset_min = self.offset_min.max(end);
@@ -111,24 +105,14 @@ impl Producer {
                 sealed.is_uncertain |= !bugs::is_on(Bug::UnknownTakenForNotStored);
                 Advice::NotLeader
             }
-            AppendResult::NotCommitted {
-                reason: Reason::Forgotten,
-                detail,
-                ..
-            } => {
+            AppendResult::NotCommitted { reason: Reason::Forgotten, detail, .. } => {
                 self.last_reason = Reason::Forgotten;
                 self.on_forgotten(now, position, reply.term, detail, effects)
             }
-            AppendResult::NotCommitted {
-                reason: Reason::SequenceGap,
-                detail,
-                ..
-            } => self.on_gap(position, reply.term, detail, effects),
-            AppendResult::NotCommitted {
-                reason,
-                retry_after,
-                ..
-            } => {
+            AppendResult::NotCommitted { reason: Reason::SequenceGap, detail, .. } => {
+                self.on_gap(position, reply.term, detail, effects)
+            }
+            AppendResult::NotCommitted { reason, retry_after, .. } => {
                 let reason = sealed.explain(reason);
                 self.last_reason = reason;
                 self.on_refusal(now, position, reason, retry_after, effects)
@@ -234,10 +218,7 @@ impl Producer {
         if sealed.sequence == 0 || term < self.committed_term {
             return Advice::Unavailable;
         }
-        let broken = EpochBreak {
-            sequence: sealed.sequence,
-            absent: sealed.is_absent(),
-        };
+        let broken = EpochBreak { sequence: sealed.sequence, absent: sealed.is_absent() };
         if self.end_if_named() {
             self.reject(position, Reason::Forgotten, effects);
         } else if std::mem::take(&mut self.may_have_lost) || self.stops_on_failure && expected > 0 {

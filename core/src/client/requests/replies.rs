@@ -74,97 +74,83 @@ impl Requests {
         effects: &mut Effects,
     ) -> Option<Advice> {
         let outcome = FetchOutcome::from_code(reply.outcome)?;
-        Some(
-            self.on_reply(connection, token, effects, |pending, effects| {
-                let served = if pending.needs_leader() {
-                    Advice::Serving
-                } else {
-                    Advice::None
-                };
-                let end_offset = Offset(reply.end_offset.to_native());
-                let first_offset = Offset(reply.first_offset.to_native());
-                let empty_size = match pending.kind {
-                    RequestKind::Fetch(_, Isolation::None, _) => 0,
-                    _ => Stability::SIZE,
-                };
-                let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
-                let is_of_archive = reply.retry_after_us == UNAVAILABLE_RETRY_US;
-                pending.is_unavailable = outcome == FetchOutcome::Busy && is_of_archive;
-                let error = match outcome {
-                    FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
-                        AskError::TimedOut
-                    }
-                    FetchOutcome::Damaged if is_of_archive && pending.fails_fast => {
-                        AskError::Damaged
-                    }
-                    FetchOutcome::Damaged => {
-                        pending.on_blocks_lost(now, connection, end_offset);
-                        return served;
-                    }
-                    FetchOutcome::BeyondEnd | FetchOutcome::NotLeader
-                        if pending.lost_blocks.is_some() =>
-                    {
-                        pending.on_blocks_lost(now, connection, Offset(0));
-                        return served;
-                    }
-                    FetchOutcome::Ok if is_empty && pending.lost_blocks.is_some() => {
-                        pending.on_blocks_lost(now, connection, Offset(0));
-                        return served;
-                    }
-                    FetchOutcome::Ok if is_empty && now < pending.wait_until => {
-                        return served;
-                    }
-                    FetchOutcome::Ok => {
-                        let blocks = match payload.shared {
-                            Some(slices) => {
-                                effects.share(token, slices);
-                                Bytes::new()
-                            }
-                            None => payload.received.contiguous().into_owned().into(),
-                        };
-                        let known = pending
-                            .lost_blocks
-                            .as_ref()
-                            .map(|lost_blocks| lost_blocks.end_offset);
-                        let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
-                        effects.push(Effect::Fetched {
-                            token,
-                            result: Ok(Fetched {
-                                blocks,
-                                end_offset,
-                                first_offset,
-                            }),
-                        });
-                        return served;
-                    }
-                    FetchOutcome::NotLeader => {
-                        return if served == Advice::Serving {
-                            Advice::NotLeader
-                        } else {
-                            // This replica cannot serve the log yet; try another.
-                            pending.is_redirected = true;
-                            pending.not_before = now.after(RETRY_PAUSE);
-                            Advice::None
-                        };
-                    }
-                    // The node is serving other readers, and load alone must not cause a timeout.
-                    FetchOutcome::Busy if reply.retry_after_us == IN_LINE_RETRY_US => {
-                        pending.deadline = pending.deadline.max(now.after(pending.timeout));
-                        return served;
-                    }
-                    FetchOutcome::Busy => {
-                        let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
-                        pending.not_before = now.after(wait.clamp(RETRY_PAUSE, WAIT_MAX));
-                        return served;
-                    }
-                    FetchOutcome::UnknownLog => AskError::UnknownLog,
-                    FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
-                    FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
-                };
-                pending.fail(error, effects);
-                served
-            }),
-        )
+        Some(self.on_reply(connection, token, effects, |pending, effects| {
+            let served = if pending.needs_leader() { Advice::Serving } else { Advice::None };
+            let end_offset = Offset(reply.end_offset.to_native());
+            let first_offset = Offset(reply.first_offset.to_native());
+            let empty_size = match pending.kind {
+                RequestKind::Fetch(_, Isolation::None, _) => 0,
+                _ => Stability::SIZE,
+            };
+            let is_empty = payload.received.size() <= empty_size && outcome == FetchOutcome::Ok;
+            let is_of_archive = reply.retry_after_us == UNAVAILABLE_RETRY_US;
+            pending.is_unavailable = outcome == FetchOutcome::Busy && is_of_archive;
+            let error = match outcome {
+                FetchOutcome::Busy if pending.is_unavailable && pending.fails_fast => {
+                    AskError::TimedOut
+                }
+                FetchOutcome::Damaged if is_of_archive && pending.fails_fast => AskError::Damaged,
+                FetchOutcome::Damaged => {
+                    pending.on_blocks_lost(now, connection, end_offset);
+                    return served;
+                }
+                FetchOutcome::BeyondEnd | FetchOutcome::NotLeader
+                    if pending.lost_blocks.is_some() =>
+                {
+                    pending.on_blocks_lost(now, connection, Offset(0));
+                    return served;
+                }
+                FetchOutcome::Ok if is_empty && pending.lost_blocks.is_some() => {
+                    pending.on_blocks_lost(now, connection, Offset(0));
+                    return served;
+                }
+                FetchOutcome::Ok if is_empty && now < pending.wait_until => {
+                    return served;
+                }
+                FetchOutcome::Ok => {
+                    let blocks = match payload.shared {
+                        Some(slices) => {
+                            effects.share(token, slices);
+                            Bytes::new()
+                        }
+                        None => payload.received.contiguous().into_owned().into(),
+                    };
+                    let known =
+                        pending.lost_blocks.as_ref().map(|lost_blocks| lost_blocks.end_offset);
+                    let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
+                    effects.push(Effect::Fetched {
+                        token,
+                        result: Ok(Fetched { blocks, end_offset, first_offset }),
+                    });
+                    return served;
+                }
+                FetchOutcome::NotLeader => {
+                    return if served == Advice::Serving {
+                        Advice::NotLeader
+                    } else {
+                        // This replica cannot serve the log yet; try another.
+                        pending.is_redirected = true;
+                        pending.not_before = now.after(RETRY_PAUSE);
+                        Advice::None
+                    };
+                }
+                // The node is serving other readers, and load alone must not cause a timeout.
+                FetchOutcome::Busy if reply.retry_after_us == IN_LINE_RETRY_US => {
+                    pending.deadline = pending.deadline.max(now.after(pending.timeout));
+                    return served;
+                }
+                FetchOutcome::Busy => {
+                    let wait = Nanos::from_micros(u64::from(reply.retry_after_us.to_native()));
+                    pending.not_before = now.after(wait.clamp(RETRY_PAUSE, WAIT_MAX));
+                    return served;
+                }
+                FetchOutcome::UnknownLog => AskError::UnknownLog,
+                FetchOutcome::BeyondEnd => AskError::BeyondEnd { end_offset },
+                FetchOutcome::Trimmed => AskError::Trimmed { first_offset },
+            };
+            pending.fail(error, effects);
+            served
+        }))
     }
 
     /// Handles a transfer reply. Returns `None` if its outcome code is unknown.
@@ -177,36 +163,31 @@ impl Requests {
         effects: &mut Effects,
     ) -> Option<Advice> {
         let outcome = TransferOutcome::from_code(reply.outcome)?;
-        Some(
-            self.on_reply(connection, token, effects, |pending, effects| {
-                let error = match outcome {
-                    TransferOutcome::Done => {
-                        effects.push(Effect::Transferred {
-                            token,
-                            result: Ok(()),
-                        });
-                        return Advice::None;
-                    }
-                    TransferOutcome::Started => {
-                        // Poll until a node, eventually the new leader, replies `Done`.
-                        pending.is_started = true;
-                        pending.not_before = now.after(RETRY_PAUSE);
-                        return Advice::None;
-                    }
-                    TransferOutcome::Busy if pending.is_started => {
-                        pending.not_before = now.after(RETRY_PAUSE);
-                        return Advice::None;
-                    }
-                    TransferOutcome::NotLeader => return Advice::NotLeader,
-                    TransferOutcome::Busy => AskError::Busy,
-                    TransferOutcome::UnknownLog => AskError::UnknownLog,
-                    TransferOutcome::NotVoter => AskError::NotVoter,
-                    TransferOutcome::TimedOut => AskError::NotTakenOver,
-                };
-                pending.fail(error, effects);
-                Advice::None
-            }),
-        )
+        Some(self.on_reply(connection, token, effects, |pending, effects| {
+            let error = match outcome {
+                TransferOutcome::Done => {
+                    effects.push(Effect::Transferred { token, result: Ok(()) });
+                    return Advice::None;
+                }
+                TransferOutcome::Started => {
+                    // Poll until a node, eventually the new leader, replies `Done`.
+                    pending.is_started = true;
+                    pending.not_before = now.after(RETRY_PAUSE);
+                    return Advice::None;
+                }
+                TransferOutcome::Busy if pending.is_started => {
+                    pending.not_before = now.after(RETRY_PAUSE);
+                    return Advice::None;
+                }
+                TransferOutcome::NotLeader => return Advice::NotLeader,
+                TransferOutcome::Busy => AskError::Busy,
+                TransferOutcome::UnknownLog => AskError::UnknownLog,
+                TransferOutcome::NotVoter => AskError::NotVoter,
+                TransferOutcome::TimedOut => AskError::NotTakenOver,
+            };
+            pending.fail(error, effects);
+            Advice::None
+        }))
     }
 
     /// Handles a trim reply. Returns `None` if its outcome code is unknown.

@@ -82,9 +82,7 @@ impl Session {
         if let Some(name) = self.choice.name.as_ref().filter(|it| **it != cluster.name) {
             self.choice.has_met_other_name = true;
             let found = cluster.name.escape_debug();
-            return Err(wrong_cluster(format!(
-                "it belongs to cluster {found}, not {name}"
-            )));
+            return Err(wrong_cluster(format!("it belongs to cluster {found}, not {name}")));
         }
         endpoint.held = Some(Box::new(HeldWelcome {
             welcome,
@@ -134,10 +132,8 @@ impl Session {
         let first_at = self.held_welcomes().map(|(_, it)| it.received_at).min()?;
         let is_majority = |count: usize| 2 * count > self.endpoints.len();
         let is_pending = |endpoint: &Endpoint| endpoint.held.is_none() && endpoint.fault.is_none();
-        let (count, has_pending) = (
-            self.held_welcomes().count(),
-            self.endpoints.iter().any(is_pending),
-        );
+        let (count, has_pending) =
+            (self.held_welcomes().count(), self.endpoints.iter().any(is_pending));
         let grace = match is_majority(count) {
             true => GRACE_WITH_MAJORITY,
             false => GRACE,
@@ -149,9 +145,7 @@ impl Session {
         }
         let clusters = self.clusters();
         let is_undisputed = clusters.len() == 1 && self.choice.conflict.is_none();
-        let chosen = clusters
-            .iter()
-            .find(|it| is_undisputed || is_majority(it.len()));
+        let chosen = clusters.iter().find(|it| is_undisputed || is_majority(it.len()));
         if let Some(held_welcomes) = chosen {
             return Some(held_welcomes[0].0);
         }
@@ -188,10 +182,7 @@ impl Session {
 
     fn describe(&self, held_welcomes: &[(usize, &HeldWelcome)]) -> String {
         let Cluster { id, name, .. } = &held_welcomes[0].1.cluster;
-        let addresses: Vec<&str> = held_welcomes
-            .iter()
-            .map(|(at, _)| self.address(*at))
-            .collect();
+        let addresses: Vec<&str> = held_welcomes.iter().map(|(at, _)| self.address(*at)).collect();
         let (name, addresses) = (name.escape_debug(), addresses.join(", "));
         let addresses = match held_welcomes[0].1.revision {
             revision if era_of(revision) == 0 => addresses,

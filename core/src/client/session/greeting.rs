@@ -53,10 +53,7 @@ impl LinkFault {
     pub fn is_denied(&self) -> bool {
         match self {
             Self::Unreachable(cause) => cause.starts_with(Self::TLS_PREFIX),
-            Self::Refused {
-                reason: None,
-                detail,
-            } => detail.starts_with(DENIED_PREFIX),
+            Self::Refused { reason: None, detail } => detail.starts_with(DENIED_PREFIX),
             _ => false,
         }
     }
@@ -76,11 +73,9 @@ impl fmt::Display for LinkFault {
                 None if self.is_denied() => f.write_str(detail),
                 None => write!(f, "refused: {detail}"),
             },
-            Self::OtherCluster { expected, found } => write!(
-                f,
-                "belongs to cluster {:032x}, expected {:032x}",
-                found.0, expected.0
-            ),
+            Self::OtherCluster { expected, found } => {
+                write!(f, "belongs to cluster {:032x}, expected {:032x}", found.0, expected.0)
+            }
             Self::Stopped => f.write_str("the client is closed"),
         }
     }
@@ -141,10 +136,7 @@ pub(in crate::client) fn read_refused(refused: &Refused) -> LinkFault {
 
 /// The fault of a node that the client itself rejects.
 pub(super) fn wrong_cluster(detail: impl Into<String>) -> LinkFault {
-    LinkFault::Refused {
-        reason: Some(RefusedReason::WrongCluster),
-        detail: detail.into(),
-    }
+    LinkFault::Refused { reason: Some(RefusedReason::WrongCluster), detail: detail.into() }
 }
 
 /// Decodes a welcome; `None` if it is invalid.
@@ -163,16 +155,8 @@ pub(super) fn read_welcome(welcome: Welcome) -> Option<Cluster> {
     }
     let mut logs = Vec::with_capacity(welcome.logs.len());
     for log in welcome.logs {
-        logs.push(LogInfo {
-            group: GroupId(log.group),
-            name: String::from_utf8(log.name).ok()?,
-        });
+        logs.push(LogInfo { group: GroupId(log.group), name: String::from_utf8(log.name).ok()? });
     }
 
-    Some(Cluster {
-        id,
-        name: String::from_utf8(welcome.cluster_name).ok()?,
-        nodes,
-        logs,
-    })
+    Some(Cluster { id, name: String::from_utf8(welcome.cluster_name).ok()?, nodes, logs })
 }

@@ -56,9 +56,7 @@ impl Session {
             && endpoint.open().is_none()
             && (endpoint.has_had_identity || !is_connected())
         {
-            Err(LinkFault::Unreachable(
-                "the node does not know its cluster's identity yet".into(),
-            ))
+            Err(LinkFault::Unreachable("the node does not know its cluster's identity yet".into()))
         } else {
             Ok(())
         }

@@ -35,9 +35,8 @@ impl Session {
             self.freshness.retry_at = Nanos(0);
         }
         self.freshness.wanted = self.freshness.wanted.max(revision);
-        self.freshness.cursor = source
-            .and_then(|it| self.by_connection(it))
-            .unwrap_or(self.freshness.cursor);
+        self.freshness.cursor =
+            source.and_then(|it| self.by_connection(it)).unwrap_or(self.freshness.cursor);
     }
 
     /// Whether a newer revision is known to exist.
@@ -47,9 +46,7 @@ impl Session {
 
     /// An idle client stays connected, because all nodes that it knows may be replaced meanwhile.
     pub(super) fn refresh_at(&self) -> Option<Nanos> {
-        let Freshness {
-            revision, retry_at, ..
-        } = self.freshness;
+        let Freshness { revision, retry_at, .. } = self.freshness;
         (self.is_outdated() || revision > 0 && !self.has_open()).then_some(retry_at)
     }
 
@@ -62,20 +59,12 @@ impl Session {
         (self.freshness.cursor, self.freshness.retry_at) = (at + 1, now.after(RETRY_INTERVAL));
         match (&self.endpoints[at], &self.cluster) {
             (
-                Endpoint {
-                    state: State::Open { connection, .. },
-                    node: Some(node),
-                    ..
-                },
+                Endpoint { state: State::Open { connection, .. }, node: Some(node), .. },
                 Some(cluster),
             ) if self.settings.contains_key(node) => {
                 let head = Message::MetadataRequest(MetadataRequest { reserved: 0 })
                     .frame(ClusterTag::of(cluster.id));
-                effects.push(Effect::Send {
-                    connection: *connection,
-                    head,
-                    payload: Vec::new(),
-                });
+                effects.push(Effect::Send { connection: *connection, head, payload: Vec::new() });
             }
             _ => self.dial_endpoint(now, at, effects),
         }
@@ -100,9 +89,7 @@ impl Session {
                 "the node follows a recovery that this node has not joined".into(),
             ))
         } else if self.cluster().is_some_and(|it| it.has_other_logs(told)) {
-            Err(wrong_cluster(
-                "its log list differs from that of the other nodes",
-            ))
+            Err(wrong_cluster("its log list differs from that of the other nodes"))
         } else {
             Ok(())
         };
@@ -149,9 +136,6 @@ impl Session {
             let is_other = self.preferred.is_some_and(|node| it.node != Some(node));
             (it.open().is_none(), it.fault.is_some(), is_other)
         });
-        endpoints
-            .into_iter()
-            .map(|endpoint| endpoint.address.clone())
-            .collect()
+        endpoints.into_iter().map(|endpoint| endpoint.address.clone()).collect()
     }
 }

@@ -98,12 +98,8 @@ fn a_busy_client_batches_records_behind_a_small_append() {
 
 #[test]
 fn a_final_refusal_fails_the_append_and_starts_a_new_epoch() {
-    let finals = [
-        Reason::UnknownLog,
-        Reason::RecordTooLarge,
-        Reason::Malformed,
-        Reason::WindowPassed,
-    ];
+    let finals =
+        [Reason::UnknownLog, Reason::RecordTooLarge, Reason::Malformed, Reason::WindowPassed];
     for reason in finals {
         let (mut harness, a) = Harness::led();
         for token in 0..3 {
@@ -112,10 +108,7 @@ fn a_final_refusal_fails_the_append_and_starts_a_new_epoch() {
         let sent: Vec<Append> = (0..3).map(|_| harness.take_append().1).collect();
         harness.reply(a, &refused(sent[1].request, reason, 1, None));
         assert_eq!(harness.outcome_of(1), Some(Outcome::NotCommitted(reason)));
-        assert!(
-            harness.sent.is_empty(),
-            "{reason}: the one before is not resolved yet"
-        );
+        assert!(harness.sent.is_empty(), "{reason}: the one before is not resolved yet");
         harness.reply(a, &refused(sent[2].request, Reason::SequenceGap, 1, None));
         harness.reply(a, &committed(sent[0].request, 7, 1));
         // The following append was never accepted, so its record is resent in a new epoch.
@@ -156,20 +149,12 @@ fn a_temporary_refusal_is_retried_unchanged() {
         harness.reply(a, &refused(first.request, reason, 1, None));
         assert_eq!(harness.outcome_of(1), None, "{reason}");
         harness.pass(ms(20));
-        harness
-            .sent
-            .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+        harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
         let (to, again) = harness.take_append();
         assert_eq!(to, a, "{reason}");
         assert_ne!(again.request, first.request);
-        let same = Append {
-            request: first.request,
-            ..again
-        };
-        assert_eq!(
-            same, first,
-            "{reason}: a sequence always has the same records"
-        );
+        let same = Append { request: first.request, ..again };
+        assert_eq!(same, first, "{reason}: a sequence always has the same records");
         harness.reply(a, &committed(again.request, 5, 1));
         assert!(is_committed(harness.outcome_of(1), 5));
     }
@@ -221,10 +206,7 @@ fn after_a_gap_appends_are_resent_in_order_once_all_are_answered() {
     harness.reply(a, &refused(sent[0].request, Reason::NotLeader, 1, Some(A)));
     harness.reply(a, &refused(sent[2].request, Reason::SequenceGap, 1, None));
     harness.answer_probe(FetchOutcome::BeyondEnd, 1, 0);
-    assert!(
-        harness.sent.is_empty(),
-        "1 and 3 will fail, and are not answered yet"
-    );
+    assert!(harness.sent.is_empty(), "1 and 3 will fail, and are not answered yet");
     harness.reply(a, &refused(sent[3].request, Reason::SequenceGap, 1, None));
     harness.reply(a, &refused(sent[1].request, Reason::SequenceGap, 1, None));
     let again: Vec<u64> = (0..4).map(|_| harness.take_append().1.sequence).collect();
@@ -256,10 +238,7 @@ fn an_unanswered_append_keeps_its_sequence_at_the_next_leader() {
     let b = harness.fail_over_to_b();
     for before in &first {
         let (_, again) = harness.take_append();
-        assert_eq!(
-            (again.epoch, again.sequence),
-            (before.epoch, before.sequence)
-        );
+        assert_eq!((again.epoch, again.sequence), (before.epoch, before.sequence));
         harness.reply(b, &committed(again.request, 20 + again.sequence, 1));
     }
     assert!(is_committed(harness.outcome_of(1), 20) && is_committed(harness.outcome_of(2), 21));
@@ -285,10 +264,7 @@ fn a_frozen_leader_is_replaced_only_by_a_higher_term_and_its_late_reply_counts()
     (1..3).for_each(|token| harness.append(token));
     let first: Vec<Append> = (0..2).map(|_| harness.take_append().1).collect();
     harness.pass(ms(30));
-    assert!(
-        !harness.dials.is_empty(),
-        "a silent leader makes the client dial the others"
-    );
+    assert!(!harness.dials.is_empty(), "a silent leader makes the client dial the others");
     while !harness.dials.is_empty() {
         harness.accept();
     }
@@ -298,20 +274,13 @@ fn a_frozen_leader_is_replaced_only_by_a_higher_term_and_its_late_reply_counts()
     }
     let appends = |harness: &Harness| {
         let sent = harness.sent.iter();
-        sent.filter(|(_, sent)| matches!(sent, Sent::Append(..)))
-            .count()
+        sent.filter(|(_, sent)| matches!(sent, Sent::Append(..))).count()
     };
-    assert_eq!(
-        appends(&harness),
-        0,
-        "all say that A leads: nothing is resent"
-    );
+    assert_eq!(appends(&harness), 0, "all say that A leads: nothing is resent");
     while appends(&harness) == 0 {
         harness.answer_probe(FetchOutcome::NotLeader, 2, B.0);
     }
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     assert_eq!(appends(&harness), 2);
     // A resumes and reports that it committed the first append in its term.
     harness.reply(a, &committed(first[0].request, 30, 1));
@@ -356,18 +325,13 @@ fn eviction_ends_uncertain_appends_as_unknown() {
     assert_eq!(harness.outcome_of(2), Some(Outcome::Unknown));
     assert_eq!(harness.outcome_of(3), Some(Outcome::Unknown));
     harness.append(4);
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     let (_, again) = harness.take_append();
     assert_eq!((again.epoch, again.sequence), (1, 0));
 }
 
 fn forgotten(request: u64, end: u64) -> AppendReply {
-    AppendReply {
-        offset: end,
-        ..refused(request, Reason::Forgotten, 1, None)
-    }
+    AppendReply { offset: end, ..refused(request, Reason::Forgotten, 1, None) }
 }
 
 #[test]
@@ -402,9 +366,7 @@ fn an_uncertain_append_ends_as_unknown_after_a_forgotten_reply() {
     harness.reply(b, &forgotten(again.request, 700));
     assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
     harness.append(2);
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     let (_, next) = harness.take_append();
     assert_eq!((next.epoch, next.sequence, next.offset_min), (1, 0, 700));
 }
@@ -441,16 +403,11 @@ fn a_forgotten_reply_from_a_deposed_leader_is_ignored() {
     harness.reply(a, &committed(first.request, 70, 4));
     harness.append(2);
     let (_, second) = harness.take_append();
-    let old = AppendReply {
-        term: 3,
-        ..forgotten(second.request, 60)
-    };
+    let old = AppendReply { term: 3, ..forgotten(second.request, 60) };
     harness.reply(a, &old);
     assert_eq!(harness.outcome_of(2), None);
     harness.pass(ms(30));
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     let (to, again) = harness.take_append();
     harness.reply(to, &committed(again.request, 71, 4));
     assert!(is_committed(harness.outcome_of(2), 71));
@@ -484,9 +441,7 @@ fn a_gap_from_a_deposed_leader_does_not_end_the_epoch() {
     // A is deposed and lacks what was committed in term 4, so its gap proves nothing.
     harness.reply(a, &refused(second.request, Reason::SequenceGap, 3, None));
     harness.pass(ms(50));
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     let (_, again) = harness.take_append();
     assert_eq!((again.epoch, again.sequence), (0, 1));
 }
@@ -501,9 +456,7 @@ fn a_timeout_ends_uncertain_appends_as_unknown_and_requeues_absent_ones() {
     harness.pass(ms(60));
     harness.append(2);
     harness.append(3);
-    harness
-        .sent
-        .retain(|(_, sent)| matches!(sent, Sent::Append(..)));
+    harness.sent.retain(|(_, sent)| matches!(sent, Sent::Append(..)));
     let (_, two) = harness.take_append();
     harness.reply(a, &committed(zero.request, 5, 1));
     harness.reply(a, &refused(two.request, Reason::SequenceGap, 1, None));
@@ -545,10 +498,7 @@ fn a_producer_never_exceeds_its_highest_epoch() {
     harness.pass(ms(150));
     assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
     harness.append(2);
-    assert_eq!(
-        harness.outcome_of(2),
-        Some(Outcome::NotCommitted(Reason::Fenced))
-    );
+    assert_eq!(harness.outcome_of(2), Some(Outcome::NotCommitted(Reason::Fenced)));
 }
 
 #[test]

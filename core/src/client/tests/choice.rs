@@ -48,9 +48,7 @@ fn announce(harness: &mut Harness, connection: ConnectionId, revision: u64) {
         next_group: 8,
         shard_count: 1,
     };
-    harness
-        .client
-        .step_v2(connection, v2::Message::Settings(settings));
+    harness.client.step_v2(connection, v2::Message::Settings(settings));
 }
 
 #[test]
@@ -77,10 +75,7 @@ fn a_tie_names_both_clusters_and_is_not_won_by_default() {
     harness.reply(b, &welcome(B));
     harness.close(c);
     let conflict = harness.client.conflict().unwrap();
-    assert!(
-        conflict.contains("other (") && conflict.contains("test ("),
-        "{conflict}"
-    );
+    assert!(conflict.contains("other (") && conflict.contains("test ("), "{conflict}");
     harness.close(b);
     harness.pass(ms(3_000));
     assert_eq!(chosen(&harness), None);
@@ -93,10 +88,7 @@ fn silent_endpoints_delay_the_start_only_by_the_grace_period() {
         for (connection, node) in connections.into_iter().zip([A, B]).take(count) {
             harness.reply(connection, &welcome(node));
         }
-        assert_eq!(
-            harness.client.deadline(),
-            Some(harness.now.after(ms(grace)))
-        );
+        assert_eq!(harness.client.deadline(), Some(harness.now.after(ms(grace))));
         assert_eq!(chosen(&harness), None);
         harness.pass(ms(grace));
         assert_eq!(chosen(&harness), Some(CLUSTER));
@@ -116,10 +108,7 @@ fn a_required_name_overrides_the_majority() {
 
 #[test]
 fn the_newest_catalog_wins_and_nodes_of_an_earlier_era_are_dropped() {
-    let recovered = (0..64)
-        .map(|bit| 1 << bit)
-        .find(|it| era_of(*it) == 1)
-        .unwrap();
+    let recovered = (0..64).map(|bit| 1 << bit).find(|it| era_of(*it) == 1).unwrap();
     // The recovered node answers within the grace, or after it.
     for delay in [0, 200] {
         let (mut harness, [a, b, c]) = start();
@@ -156,10 +145,7 @@ fn a_producer_is_told_once_that_a_recovery_has_lost_its_records() {
     harness.append(2);
     let (_, second) = harness.take_append();
     harness.reply(a, &refused(second.request, Reason::SequenceGap, 5, None));
-    assert_eq!(
-        harness.outcome_of(2),
-        Some(Outcome::NotCommitted(Reason::SequenceGap))
-    );
+    assert_eq!(harness.outcome_of(2), Some(Outcome::NotCommitted(Reason::SequenceGap)));
     harness.append(3);
     let (_, third) = harness.take_append();
     harness.reply(a, &committed(third.request, 8, 5));
@@ -180,18 +166,12 @@ fn a_removed_node_gets_no_catalog_requests_and_no_reads() {
         harness.pass(ms(delay));
         welcome_at(&mut harness, a, A, 5);
         assert_eq!(harness.client.addresses(), [B, C].map(address));
-        assert_eq!(
-            harness.client.session.all_open(crate::id::ShardId(0)),
-            [b, c]
-        );
+        assert_eq!(harness.client.session.all_open(crate::id::ShardId(0)), [b, c]);
     }
 }
 
 fn identify(harness: &mut Harness, connection: ConnectionId, identity: u64) {
-    let state = v2::ClusterState {
-        identity,
-        access_revision: 0,
-    };
+    let state = v2::ClusterState { identity, access_revision: 0 };
     (harness.client).step_v2(connection, v2::Message::ClusterState(state));
 }
 
@@ -207,9 +187,6 @@ fn a_node_with_another_identity_is_outvoted_or_dropped_later() {
         identify(&mut harness, a, 8);
         harness.pass(ms(1));
         assert_eq!(harness.closed, [a]);
-        assert_eq!(
-            (harness.client.cluster_identity(), harness.client.revision()),
-            (7, 7)
-        );
+        assert_eq!((harness.client.cluster_identity(), harness.client.revision()), (7, 7));
     }
 }

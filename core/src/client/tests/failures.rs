@@ -62,10 +62,7 @@ fn a_client_that_stops_on_failure_does_not_continue_behind_lost_records() {
 
 #[test]
 fn a_named_producer_is_fenced_if_its_epoch_was_used_before() {
-    for reply in [
-        committed(0, 9, 1),
-        refused(0, Reason::WindowPassed, 1, None),
-    ] {
+    for reply in [committed(0, 9, 1), refused(0, Reason::WindowPassed, 1, None)] {
         let (mut harness, a) = Harness::named();
         harness.append(0);
         harness.answer_probe(FetchOutcome::Busy, 1, A.0);

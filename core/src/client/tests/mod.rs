@@ -47,9 +47,7 @@ fn address(node: NodeId) -> String {
 
 fn node_at(address: &str) -> NodeId {
     let all = [A, B, C].into_iter();
-    all.clone()
-        .find(|node| self::address(*node) == address)
-        .expect("an address of the cluster")
+    all.clone().find(|node| self::address(*node) == address).expect("an address of the cluster")
 }
 
 fn welcome(node: NodeId) -> Welcome {
@@ -63,10 +61,7 @@ fn welcome(node: NodeId) -> Welcome {
         node: node.0,
         cluster_name: b"test".to_vec(),
         nodes: [A, B, C].map(node_address).to_vec(),
-        logs: vec![LogName {
-            group: GROUP.0,
-            name: b"log-0".to_vec(),
-        }],
+        logs: vec![LogName { group: GROUP.0, name: b"log-0".to_vec() }],
         version: 1,
     }
 }
@@ -100,18 +95,10 @@ enum Sent {
 fn decode(head: &Bytes, payload: &[Bytes]) -> Sent {
     let mut assembler = Assembler::new(TagPolicy::ExactOrHello(ClusterTag::of(CLUSTER)));
     assembler.push(head.clone());
-    payload
-        .iter()
-        .for_each(|chunk| assembler.push(chunk.clone()));
-    let frame = assembler
-        .next()
-        .expect("a valid frame")
-        .expect("a complete frame");
+    payload.iter().for_each(|chunk| assembler.push(chunk.clone()));
+    let frame = assembler.next().expect("a valid frame").expect("a complete frame");
     let sum = frame.payload().sum();
-    assert_eq!(
-        frame.header.payload_sum, sum,
-        "the payload matches its checksum"
-    );
+    assert_eq!(frame.header.payload_sum, sum, "the payload matches its checksum");
     match frame.message().expect("a valid body") {
         Message::Hello(body) => Sent::Hello(Hello::owned(body).unwrap()),
         Message::Append(body) => {
@@ -136,20 +123,14 @@ fn deliver<B: Body>(
     effects: &mut Effects,
 ) {
     let mut bytes = BytesMut::new();
-    let claim = PayloadClaim {
-        size: payload.len() as u32,
-        sum: 0,
-    };
+    let claim = PayloadClaim { size: payload.len() as u32, sum: 0 };
     let mut writer = FrameWriter::new(ClusterTag::of(CLUSTER));
     writer.write_with_payload(body, claim, &mut bytes);
     bytes.extend_from_slice(payload);
     bytes.extend_from_slice(padding(payload.len()));
     let mut assembler = Assembler::new(client.tag_policy());
     assembler.push(bytes.freeze());
-    let frame = assembler
-        .next()
-        .expect("a valid frame")
-        .expect("a complete frame");
+    let frame = assembler.next().expect("a valid frame").expect("a complete frame");
     client.step(now, Input::Received { connection, frame }, effects);
 }
 
@@ -195,15 +176,12 @@ impl Harness {
     fn drain(&mut self) {
         while let Some(effect) = self.effects.take_next() {
             match effect {
-                Effect::Connect {
-                    connection,
-                    address,
-                } => self.dials.push_back((connection, node_at(&address))),
-                Effect::Send {
-                    connection,
-                    head,
-                    payload,
-                } => self.sent.push_back((connection, decode(&head, &payload))),
+                Effect::Connect { connection, address } => {
+                    self.dials.push_back((connection, node_at(&address)))
+                }
+                Effect::Send { connection, head, payload } => {
+                    self.sent.push_back((connection, decode(&head, &payload)))
+                }
                 Effect::Close { connection } => self.closed.push(connection),
                 Effect::Welcomed => {}
                 Effect::Appended { token, outcome } => self.outcomes.push((token, outcome)),
@@ -237,14 +215,7 @@ impl Harness {
 
     fn reply_with<T: Body>(&mut self, connection: ConnectionId, body: &T, payload: &[u8]) {
         let effects = &mut self.effects;
-        deliver(
-            &mut self.client,
-            self.now,
-            connection,
-            body,
-            payload,
-            effects,
-        );
+        deliver(&mut self.client, self.now, connection, body, payload, effects);
         self.drain();
     }
 
@@ -266,12 +237,7 @@ impl Harness {
     fn append(&mut self, token: u64) {
         let records = Records::one(Bytes::from(format!("record {token}"))).unwrap();
         let since = self.now;
-        self.input(Input::Append {
-            group: GROUP,
-            token,
-            since,
-            records,
-        });
+        self.input(Input::Append { group: GROUP, token, since, records });
     }
 
     /// Answers a named producer's request for the log's end, which is 10.
@@ -330,12 +296,7 @@ fn refused(request: u64, reason: Reason, term: u64, leader: Option<NodeId>) -> A
 }
 
 fn unknown(request: u64, term: u64) -> AppendReply {
-    AppendReply {
-        request,
-        term,
-        outcome: code::Outcome::Unknown.code(),
-        ..AppendReply::default()
-    }
+    AppendReply { request, term, outcome: code::Outcome::Unknown.code(), ..AppendReply::default() }
 }
 
 fn fetch_reply(request: u64, outcome: FetchOutcome, term: u64, leader: u64) -> FetchReply {
@@ -392,10 +353,7 @@ impl Harness {
     fn answer_probe(&mut self, outcome: FetchOutcome, term: u64, leader: u64) -> ConnectionId {
         let (connection, probe) = self.take_fetch();
         assert_eq!(probe.from, u64::MAX, "a probe");
-        self.reply(
-            connection,
-            &fetch_reply(probe.request, outcome, term, leader),
-        );
+        self.reply(connection, &fetch_reply(probe.request, outcome, term, leader));
         connection
     }
 

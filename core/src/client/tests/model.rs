@@ -71,11 +71,7 @@ impl World {
             refuse: pick(150),
             trouble: pick(1_000),
         };
-        let node = Node {
-            term: 1,
-            leader: 1,
-            ..Node::default()
-        };
+        let node = Node { term: 1, leader: 1, ..Node::default() };
         let mut nodes = vec![node; 3];
         nodes[0].leads = true;
         Self {
@@ -126,15 +122,10 @@ impl World {
     fn perform(&mut self) {
         while let Some(effect) = self.effects.take_next() {
             match effect {
-                Effect::Connect {
-                    connection,
-                    address,
-                } => self.soon(300, Event::Dialled(connection, node_at(&address))),
-                Effect::Send {
-                    connection,
-                    head,
-                    payload,
-                } => {
+                Effect::Connect { connection, address } => {
+                    self.soon(300, Event::Dialled(connection, node_at(&address)))
+                }
+                Effect::Send { connection, head, payload } => {
                     let last = self.arrivals.get(&connection).copied().unwrap_or_default();
                     let at = self.now.after(self.micros(400)).max(Nanos(last.0 + 1));
                     self.arrivals.insert(connection, at);
@@ -318,10 +309,7 @@ fn a_client_that_stops_on_failure_stores_a_prefix_of_its_input() {
         assert_eq!(stored, Vec::from_iter(0..count), "seed {seed}");
         stopped += u32::from(count < world.offered);
     }
-    assert!(
-        (100..550).contains(&stopped),
-        "{stopped} runs stopped early"
-    );
+    assert!((100..550).contains(&stopped), "{stopped} runs stopped early");
 }
 
 fn run(seed: u64, tally: &mut Tally) {
@@ -335,11 +323,7 @@ fn run(seed: u64, tally: &mut Tally) {
         let outcome = world.outcomes.get(&last);
         outcome.is_some_and(|outcome| outcome.offset().is_some())
     });
-    assert!(
-        got_through,
-        "seed {seed}: {:?}",
-        world.outcomes.last_key_value()
-    );
+    assert!(got_through, "seed {seed}: {:?}", world.outcomes.last_key_value());
     world.commit();
     world.check();
     for outcome in world.outcomes.values() {
@@ -375,13 +359,6 @@ fn outcomes_match_the_log_under_random_faults() {
         run(seed, &mut tally);
     }
     // The runs prove something only if all three outcomes are common.
-    let Tally {
-        committed,
-        not_committed,
-        unknown,
-    } = tally;
-    assert!(
-        committed > 20_000 && not_committed > 500 && unknown > 500,
-        "{tally:?}"
-    );
+    let Tally { committed, not_committed, unknown } = tally;
+    assert!(committed > 20_000 && not_committed > 500 && unknown > 500, "{tally:?}");
 }

@@ -45,12 +45,7 @@ impl Harness {
         self.input(Input::Fetch {
             group: GROUP,
             token: 1,
-            request: FetchRequest {
-                from: Offset(5),
-                size_max: 1 << 20,
-                wait,
-                mode,
-            },
+            request: FetchRequest { from: Offset(5), size_max: 1 << 20, wait, mode },
         });
     }
 }
@@ -65,10 +60,7 @@ fn a_long_poll_is_split_and_continues_at_the_next_leader() {
     harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
     let (_, fetch) = harness.take_fetch();
     assert_eq!((fetch.wait_us, fetch.from), (1_000_000, 5));
-    harness.reply(
-        a,
-        &fetch_reply(fetch.request, FetchOutcome::NotLeader, 2, B.0),
-    );
+    harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::NotLeader, 2, B.0));
     while harness.dials.front().is_some_and(|(_, node)| *node != B) {
         harness.accept();
     }
@@ -80,10 +72,7 @@ fn a_long_poll_is_split_and_continues_at_the_next_leader() {
     harness.reply_with(b, &reply, b"0123456789abcdef");
     let fetched = harness.fetched.pop().unwrap().unwrap();
     assert_eq!(&fetched.blocks[..], b"0123456789abcdef");
-    assert!(
-        fetched.records(GROUP, Offset(0)).is_err(),
-        "these bytes are not a valid block"
-    );
+    assert!(fetched.records(GROUP, Offset(0)).is_err(), "these bytes are not a valid block");
 }
 
 #[test]
@@ -142,10 +131,7 @@ fn a_timeout_names_its_cause() {
     let mut harness = Harness::new(config(TIMEOUT, 1));
     harness.fetch(ms(0), ReadMode::Committed);
     harness.pass(ms(5_100));
-    assert_eq!(
-        harness.fetched.pop().unwrap().unwrap_err(),
-        AskError::Unreachable
-    );
+    assert_eq!(harness.fetched.pop().unwrap().unwrap_err(), AskError::Unreachable);
     let mut harness = Harness::new(config(TIMEOUT, 1));
     harness.accept();
     harness.fetch(ms(0), ReadMode::Committed);
@@ -158,10 +144,7 @@ fn a_timeout_names_its_cause() {
         }
         harness.dials.clear();
     }
-    assert_eq!(
-        harness.fetched.pop().unwrap().unwrap_err(),
-        AskError::NoLeader
-    );
+    assert_eq!(harness.fetched.pop().unwrap().unwrap_err(), AskError::NoLeader);
     let (mut harness, _) = Harness::led();
     harness.fetch(ms(0), ReadMode::Committed);
     for _ in 0..11 {
@@ -175,11 +158,7 @@ fn a_timeout_names_its_cause() {
 #[test]
 fn a_transfer_is_polled_until_it_is_done() {
     let (mut harness, a) = Harness::led();
-    harness.input(Input::Transfer {
-        group: GROUP,
-        token: 1,
-        to: B,
-    });
+    harness.input(Input::Transfer { group: GROUP, token: 1, to: B });
     let reply = |request, outcome: TransferOutcome, leader: NodeId| TransferReply {
         request,
         leader: leader.0,
@@ -204,11 +183,7 @@ fn a_transfer_is_polled_until_it_is_done() {
     harness.reply(b, &reply(request, TransferOutcome::Done, B));
     assert_eq!(harness.transferred, [Ok(())]);
     let (mut harness, a) = Harness::led();
-    harness.input(Input::Transfer {
-        group: GROUP,
-        token: 1,
-        to: B,
-    });
+    harness.input(Input::Transfer { group: GROUP, token: 1, to: B });
     let (_, request) = take(&mut harness);
     harness.reply(a, &reply(request, TransferOutcome::NotVoter, A));
     assert_eq!(harness.transferred, [Err(AskError::NotVoter)]);
@@ -231,11 +206,7 @@ fn a_trim_is_retried_until_it_gets_a_final_reply() {
         }
         other => panic!("not a trim: {other:?}"),
     };
-    let ask = Input::Trim {
-        group: GROUP,
-        token: 1,
-        before: Offset(64),
-    };
+    let ask = Input::Trim { group: GROUP, token: 1, before: Offset(64) };
     let answer_probe = |harness: &mut Harness| match harness.take_sent() {
         (connection, Sent::Trim(trim)) if trim.before == u64::MAX => {
             harness.reply(connection, &reply(trim.request, TrimOutcome::BeyondEnd, A));
@@ -260,16 +231,9 @@ fn a_trim_is_retried_until_it_gets_a_final_reply() {
     harness.reply(b, &reply(request, TrimOutcome::Done, B));
     assert_eq!(harness.trimmed, [Ok(Offset(70))]);
     let (mut harness, _) = Harness::led();
-    harness.input(Input::Trim {
-        group: GROUP,
-        token: 1,
-        before: Offset(91),
-    });
+    harness.input(Input::Trim { group: GROUP, token: 1, before: Offset(91) });
     answer_probe(&mut harness);
-    assert!(
-        harness.sent.is_empty(),
-        "a refused trim never leaves the client"
-    );
+    assert!(harness.sent.is_empty(), "a refused trim never leaves the client");
     let end_offset = Offset(90);
     assert_eq!(harness.trimmed, [Err(AskError::BeyondEnd { end_offset })]);
 }
@@ -277,21 +241,13 @@ fn a_trim_is_retried_until_it_gets_a_final_reply() {
 #[test]
 fn a_survey_reports_a_status_or_an_error_for_each_node() {
     let (mut harness, a) = Harness::led();
-    harness.input(Input::Survey {
-        token: 1,
-        wish: Wish::Status,
-        timeout: ms(800),
-    });
+    harness.input(Input::Survey { token: 1, wish: Wish::Status, timeout: ms(800) });
     let (to, sent) = harness.take_sent();
     assert_eq!(to, a);
     let Sent::Status(request) = sent else {
         panic!("not a status request: {sent:?}");
     };
-    let status = Status {
-        request: request.request,
-        node: A.0,
-        ..Status::default()
-    };
+    let status = Status { request: request.request, node: A.0, ..Status::default() };
     harness.reply(a, &status);
     assert_eq!(harness.dials.len(), 2, "the survey dials B and C");
     let (connection, node) = harness.dials.pop_front().unwrap();
@@ -316,10 +272,7 @@ fn an_unexpected_frame_closes_only_its_connection() {
     let (mut harness, a) = Harness::led();
     harness.append(1);
     let (_, append) = harness.take_append();
-    let senseless = AppendReply {
-        outcome: 77,
-        ..committed(append.request, 0, 1)
-    };
+    let senseless = AppendReply { outcome: 77, ..committed(append.request, 0, 1) };
     harness.reply(a, &senseless);
     assert_eq!(harness.closed, [a]);
     assert_eq!(harness.outcome_of(1), None);
@@ -343,10 +296,8 @@ fn a_refused_connection_reports_the_nodes_message() {
     let mut harness = Harness::new(config(TIMEOUT, 1));
     let (connection, _) = harness.dials.pop_front().unwrap();
     harness.input(Input::Connected { connection });
-    let refused = Refused {
-        detail: b"too many".to_vec(),
-        reason: RefusedReason::Overloaded.code(),
-    };
+    let refused =
+        Refused { detail: b"too many".to_vec(), reason: RefusedReason::Overloaded.code() };
     harness.reply(connection, &refused);
     let fault = LinkFault::Refused {
         reason: Some(RefusedReason::Overloaded),
@@ -363,10 +314,7 @@ fn a_node_of_another_cluster_is_rejected() {
     harness.pass(ms(5));
     let (connection, node) = harness.dials.pop_front().unwrap();
     harness.input(Input::Connected { connection });
-    let other = Welcome {
-        cluster: 0xD2_u128.to_le_bytes(),
-        ..welcome(node)
-    };
+    let other = Welcome { cluster: 0xD2_u128.to_le_bytes(), ..welcome(node) };
     harness.reply(connection, &other);
     assert!(harness.closed.contains(&connection));
     let other = |(_, fault): &(String, LinkFault)| matches!(fault, LinkFault::OtherCluster { .. });
@@ -410,20 +358,13 @@ fn extra_time_lengthens_the_timeout_of_one_append() {
     for operation in [Operation::Append, Operation::Sequenced] {
         let mut harness = Harness::new(config(ms(1_000), 1));
         for (token, extra_time) in [(1, ms(0)), (2, ms(2_000))] {
-            let mut options = Options {
-                extra_time,
-                ..Options::default()
-            };
+            let mut options = Options { extra_time, ..Options::default() };
             options.conditions.operation = operation;
             let (now, records) = (harness.now, Records::one(Bytes::new()).unwrap());
             let effects = &mut harness.effects;
             (harness.client).submit(now, GROUP, (token, now, now), records, options, effects);
         }
-        for (span, ended) in [
-            (1_100, [true, false]),
-            (1_800, [true, false]),
-            (200, [true; 2]),
-        ] {
+        for (span, ended) in [(1_100, [true, false]), (1_800, [true, false]), (200, [true; 2])] {
             harness.pass(ms(span));
             assert_eq!([1, 2].map(|it| harness.outcome_of(it).is_some()), ended);
         }
@@ -447,10 +388,7 @@ fn an_abandoned_append_ends_at_once_and_is_never_sent_again() {
     });
     harness.append(3);
     assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
-    assert!(matches!(
-        harness.outcome_of(2),
-        Some(Outcome::NotCommitted(_))
-    ));
+    assert!(matches!(harness.outcome_of(2), Some(Outcome::NotCommitted(_))));
     assert_eq!(harness.outcome_of(3), None);
     assert!(harness.closed.contains(&a));
 }
@@ -480,10 +418,7 @@ fn stopping_ends_all_pending_requests() {
     harness.fetch(ms(100), ReadMode::Committed);
     harness.input(Input::Stop);
     assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
-    assert_eq!(
-        harness.fetched.pop().unwrap().unwrap_err(),
-        AskError::Stopped
-    );
+    assert_eq!(harness.fetched.pop().unwrap().unwrap_err(), AskError::Stopped);
     assert_eq!(harness.closed, [a]);
     assert_eq!(harness.client.deadline(), None);
 }
@@ -505,11 +440,7 @@ fn answer_fetches(
             FetchOutcome::Ok => b"0123456789abcdef",
             _ => b"",
         };
-        harness.reply_with(
-            connection,
-            &fetch_reply(fetch.request, outcome, 1, 1),
-            blocks,
-        );
+        harness.reply_with(connection, &fetch_reply(fetch.request, outcome, 1, 1), blocks);
     }
     count
 }
@@ -525,10 +456,7 @@ fn corrupt_blocks_are_fetched_from_another_replica() {
         // B does not have the blocks yet; C does.
         let (to, fetch) = harness.take_fetch();
         assert_eq!((to, fetch.mode), (b, ReadMode::AnyReplica.code()));
-        harness.reply(
-            b,
-            &fetch_reply(fetch.request, FetchOutcome::BeyondEnd, 1, 1),
-        );
+        harness.reply(b, &fetch_reply(fetch.request, FetchOutcome::BeyondEnd, 1, 1));
         let (c, _) = harness.accept();
         let (to, fetch) = harness.take_fetch();
         assert_eq!((to, fetch.from), (c, 5));
@@ -600,11 +528,7 @@ impl Harness {
             wait: ms(0),
             mode: ReadMode::Committed,
         };
-        self.input(Input::Fetch {
-            group: GROUP,
-            token,
-            request,
-        });
+        self.input(Input::Fetch { group: GROUP, token, request });
         let Some((_, Sent::Fetch(fetch))) = self.sent.pop_back() else {
             panic!("no fetch was sent");
         };

@@ -20,13 +20,7 @@ use crate::log::test_rng::Rng;
 use crate::topology::{Compaction, Log, Retention};
 
 const TOMBSTONE_MS: u64 = 2000;
-const SMALL: Sizes = Sizes {
-    slot_count: 16,
-    chunk: 5,
-    index_count: 2,
-    read: 100,
-    waste: 2000,
-};
+const SMALL: Sizes = Sizes { slot_count: 16, chunk: 5, index_count: 2, read: 100, waste: 2000 };
 
 /// An injected failure of a request, which may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,11 +101,7 @@ impl World {
 
     fn stored(&self, offset: u64) -> Option<StoredMessage> {
         let message = self.history.borrow()[offset as usize].0.clone()?;
-        Some(StoredMessage {
-            offset,
-            term: offset / 7,
-            message,
-        })
+        Some(StoredMessage { offset, term: offset / 7, message })
     }
 
     /// Each record has its own block.
@@ -227,10 +217,8 @@ impl Logs for World {
     }
 
     async fn offsets(&self, _: bool) -> Outcome<Offsets> {
-        let offsets = || Offsets {
-            stored: self.first.get()..self.end(),
-            stable_end: self.stable_end.get(),
-        };
+        let offsets =
+            || Offsets { stored: self.first.get()..self.end(), stable_end: self.stable_end.get() };
         self.request(|| Ok(offsets())).await
     }
 
@@ -238,9 +226,7 @@ impl Logs for World {
         self.request(|| {
             let next = self.stable_end.get().min(from + 1 + self.below(20));
             let messages = (from..next).filter_map(|it| self.stored(it)).collect();
-            (from >= self.first.get())
-                .then_some(Page { messages, next })
-                .ok_or(Error::Overtaken)
+            (from >= self.first.get()).then_some(Page { messages, next }).ok_or(Error::Overtaken)
         })
         .await
     }
@@ -261,8 +247,7 @@ impl Logs for World {
     }
 
     async fn kept_end(&self) -> Outcome<u64> {
-        self.request(|| Ok(2 * self.kept.borrow().len() as u64))
-            .await
+        self.request(|| Ok(2 * self.kept.borrow().len() as u64)).await
     }
 
     async fn read_kept(&self, from: u64, size: u32) -> Outcome<Vec<Append>> {
@@ -270,9 +255,7 @@ impl Logs for World {
             let count = 1 + size as usize / 40;
             let kept = self.kept.borrow();
             let records = kept[from as usize / 2..].iter().take(count).cloned();
-            (from >= self.kept_first.get())
-                .then(|| records.collect())
-                .ok_or(Error::Overtaken)
+            (from >= self.kept_first.get()).then(|| records.collect()).ok_or(Error::Overtaken)
         })
         .await
     }
@@ -280,9 +263,7 @@ impl Logs for World {
     async fn append_kept(&self, at: u64, append: Append) -> Outcome<()> {
         self.request(|| {
             let mut kept = self.kept.borrow_mut();
-            (2 * kept.len() as u64 == at)
-                .then(|| kept.push(append))
-                .ok_or(Error::Overtaken)
+            (2 * kept.len() as u64 == at).then(|| kept.push(append)).ok_or(Error::Overtaken)
         })
         .await
     }
@@ -294,15 +275,9 @@ impl Logs for World {
 
 impl Host for World {
     fn dates(&self) -> Dates {
-        let (right, other) = (
-            self.now.get(),
-            self.now.get().saturating_add_signed(self.skew.get()),
-        );
-        Dates {
-            earliest: right.min(other),
-            latest: right.max(other),
-            is_confirmed: true,
-        }
+        let (right, other) =
+            (self.now.get(), self.now.get().saturating_add_signed(self.skew.get()));
+        Dates { earliest: right.min(other), latest: right.max(other), is_confirmed: true }
     }
 
     async fn room(&self) -> u64 {
@@ -374,9 +349,7 @@ fn settle(world: &World, cleaner: &mut Cleaner, policy: &Policy) {
 /// Returns the number of reads that were checked.
 fn simulate(seed: u64) -> usize {
     let world = &World::new(seed);
-    world
-        .failure_odds
-        .set([0, 50, 500][world.below(3) as usize]);
+    world.failure_odds.set([0, 50, 500][world.below(3) as usize]);
     let (lag_min, has_trims) = (world.below(2) * 300, world.below(3) == 0);
     let policy = &eager(|log| log.compaction.lag_min_ms = Some(lag_min));
     let (checked_count, trimmed_to) = (&Cell::new(0), &Cell::new(0));
@@ -384,10 +357,7 @@ fn simulate(seed: u64) -> usize {
         Box::pin(async move {
             let mut cleaner = cleaner(world.below(1 << 60));
             loop {
-                assert_ne!(
-                    cleaner.step(world, world, policy).await,
-                    Err(Error::Malformed)
-                );
+                assert_ne!(cleaner.step(world, world, policy).await, Err(Error::Malformed));
             }
         })
     };
@@ -519,10 +489,7 @@ fn the_ratio_and_the_lags_decide_when_a_run_starts() {
         settle(&world, &mut cleaner, policy);
         world.offsets_read()
     };
-    let put = |keys: &str| {
-        keys.split(' ')
-            .for_each(|key| world.put(key, Some("value")))
-    };
+    let put = |keys: &str| keys.split(' ').for_each(|key| world.put(key, Some("value")));
     put("a a b c d e");
     let default_batch = eager(|log| log.granularity.bytes = None);
     assert_eq!(offsets_after(3_599_999, &default_batch), [0, 1, 2, 3, 4, 5]);
@@ -546,10 +513,7 @@ fn the_ratio_and_the_lags_decide_when_a_run_starts() {
     world.pass(1);
     settle(&world, &mut self::cleaner(1), &patient);
     assert_eq!(world.offsets_read(), [4, 5, 14, 15, 16]);
-    assert_eq!(
-        offsets_after(TOMBSTONE_MS - 1, &patient),
-        [4, 5, 14, 15, 16]
-    );
+    assert_eq!(offsets_after(TOMBSTONE_MS - 1, &patient), [4, 5, 14, 15, 16]);
     assert_eq!(offsets_after(1, &patient), [4, 5, 14, 16]);
 }
 
@@ -574,26 +538,13 @@ fn a_wrong_clock_neither_removes_a_tombstone_early_nor_keeps_it_for_good() {
 #[test]
 fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
     let message = Message::new("v").with_key("k").with_header("n", "");
-    let record = StoredMessage {
-        offset: 300,
-        term: 2,
-        message: message.with_timestamp(258),
-    };
+    let record = StoredMessage { offset: 300, term: 2, message: message.with_timestamp(258) };
     let mut chunk = Chunk::new(Some(4), 300);
     chunk.push(&record);
     let witness = Witness { end: 302, sum: 7 };
-    let goal = Goal {
-        replacing_end: 302,
-        end: 301,
-        tombstone_end: 1,
-        lag_min_ms: 2,
-        tombstone_ms: 3,
-    };
-    let attempt = Attempt {
-        goal,
-        base: 6,
-        witness,
-    };
+    let goal =
+        Goal { replacing_end: 302, end: 301, tombstone_end: 1, lag_min_ms: 2, tombstone_ms: 3 };
+    let attempt = Attempt { goal, base: 6, witness };
     let (mut manifest, size) = (manifest::Manifest::default(), chunk.size() as u64);
     manifest.add_chunk(manifest::Span { size, ..chunk.span }, 2);
     (manifest.start, manifest.end, manifest.base) = (3, 301, 6);
@@ -610,17 +561,10 @@ fn the_layout_is_stable_and_damaged_entries_do_not_panic() {
     ];
     let value = |it: &[Message; 2]| it.clone().map(|it| it.value.unwrap()).concat();
     assert_eq!(entries.each_ref().map(value), golden);
-    assert_eq!(
-        entries.each_ref().map(|it| it[0].key.clone().unwrap()),
-        keys
-    );
+    assert_eq!(entries.each_ref().map(|it| it[0].key.clone().unwrap()), keys);
     let records = Records::parse(golden[0][2..].into(), None).unwrap();
     assert_eq!(Vec::from_iter(records.messages()), [record]);
-    let chunk = Entry::Chunk {
-        manifest_at: Some(4),
-        attempt: Some(attempt),
-        records,
-    };
+    let chunk = Entry::Chunk { manifest_at: Some(4), attempt: Some(attempt), records };
     let decoded = [chunk, Entry::Manifest(manifest)];
     assert_eq!(entries.map(|it| Entry::decode(&it)), decoded.map(Some));
 

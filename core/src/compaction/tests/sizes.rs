@@ -172,10 +172,7 @@ fn interrupted_runs_continue_and_their_space_returns_also_with_compaction_off() 
         let policy = eager(|log| log.compaction.on = Some(is_on));
         settle(&world, &mut cleaner(1), &policy);
         let it = manifest(&world);
-        assert_eq!(
-            world.kept_size(),
-            it.size + Append::plain(it.encode()).size()
-        );
+        assert_eq!(world.kept_size(), it.size + Append::plain(it.encode()).size());
         world.check(0..13, &finish(world.read_from(0)).unwrap().0, 0);
         assert_eq!(world.offsets_read() == before, !is_on);
         if is_on && !is_first_run {

@@ -82,10 +82,7 @@ codes! {
 impl Operation {
     /// Whether it begins or ends a transaction.
     pub(crate) fn is_step(self) -> bool {
-        matches!(
-            self,
-            Self::Begin | Self::Commit | Self::Abort | Self::ForceAbort
-        )
+        matches!(self, Self::Begin | Self::Commit | Self::Abort | Self::ForceAbort)
     }
 }
 
@@ -121,10 +118,9 @@ impl Waited {
 
     pub(crate) fn of(frame: &Frame<'_>) -> Self {
         match frame.body.get(BODY_SIZE - Self::SIZE..) {
-            Some(mut bytes) => Self {
-                oldest_us: bytes.get_u32_le(),
-                newest_us: bytes.get_u32_le(),
-            },
+            Some(mut bytes) => {
+                Self { oldest_us: bytes.get_u32_le(), newest_us: bytes.get_u32_le() }
+            }
             None => Self::default(),
         }
     }
@@ -165,10 +161,8 @@ impl Conditions {
     }
 
     pub(crate) fn extend_with(&self, waited: Waited, head: &mut BytesMut) {
-        let mut header = FrameHeader::read_as(
-            Kind::Append,
-            head.first_chunk().expect("a frame has a header"),
-        );
+        let mut header =
+            FrameHeader::read_as(Kind::Append, head.first_chunk().expect("a frame has a header"));
         head.put_u64_le(self.token);
         head.put_u64_le(self.if_end.unwrap_or(0));
         head.put_u8(self.operation.code());
@@ -233,13 +227,7 @@ mod tests {
             is_large: false,
         };
         let mut bytes = BytesMut::new();
-        FrameWriter::new(tag).write(
-            &Append {
-                group: 7,
-                ..Append::default()
-            },
-            &mut bytes,
-        );
+        FrameWriter::new(tag).write(&Append { group: 7, ..Append::default() }, &mut bytes);
         conditions.extend(&mut bytes);
         assert_eq!(
             (bytes[9], &bytes[80..]),
@@ -250,9 +238,7 @@ mod tests {
             assembler.push(&bytes[..at]);
             assert!(matches!(assembler.next_any(), Ok(None)));
             assembler.push(&bytes[at..]);
-            let Ok(Some(Received::V1(frame))) = assembler.next_any() else {
-                panic!("no frame")
-            };
+            let Ok(Some(Received::V1(frame))) = assembler.next_any() else { panic!("no frame") };
             assert!(matches!(frame.message(), Ok(Message::Append(body)) if body.group == 7));
             assert_eq!(Conditions::of(&frame), Some(conditions));
             assembler.set_gate(Gate::Hello);

@@ -147,9 +147,7 @@ impl Unpacker {
         body: &[u8],
         gate: Gate,
     ) -> Result<(), Refusal> {
-        let malformed = Refusal::Malformed {
-            kind: REPORTED_KIND,
-        };
+        let malformed = Refusal::Malformed { kind: REPORTED_KIND };
         let (mut at, mut payload_size) = (0, 0);
         while at < body.len() {
             let header = entry(batch, &body[at..]).ok_or(malformed)?;

@@ -42,9 +42,7 @@ impl Isolation {
         if self == Self::None && reader == 0 {
             return;
         }
-        let (bytes, body) = head
-            .split_first_chunk_mut::<HEADER_SIZE>()
-            .expect("a frame");
+        let (bytes, body) = head.split_first_chunk_mut::<HEADER_SIZE>().expect("a frame");
         let mut header = FrameHeader::read_as(Kind::Fetch, bytes);
         body[ISOLATION_AT] = self.code();
         body[READER_AT..][..2].copy_from_slice(&reader.to_le_bytes());

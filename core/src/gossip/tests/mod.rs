@@ -31,17 +31,13 @@ fn joined(size: usize, seed: u64) -> Sim {
 fn agrees(sim: &Sim) -> bool {
     sim.running().all(|observer| {
         observer.active_count() == sim.running().count()
-            && sim
-                .running()
-                .all(|it| observer.member(it.view.me.claim.id) == Some(&it.view.me))
+            && sim.running().all(|it| observer.member(it.view.me.claim.id) == Some(&it.view.me))
     })
 }
 
 fn partition(sim: &mut Sim, boundary: usize, size: usize) {
     for one in 0..boundary {
-        sim.network
-            .cuts
-            .extend((boundary..size).flat_map(|other| [(one, other), (other, one)]));
+        sim.network.cuts.extend((boundary..size).flat_map(|other| [(one, other), (other, one)]));
     }
 }
 
@@ -69,10 +65,7 @@ fn run_random_faults(seed: u64) -> Totals {
             4 => sim.stall(member, Stall::Packets, random.up_to(seconds(10))),
             5 => sim.stall(member, Stall::Process, random.up_to(seconds(10))),
             6 => partition(&mut sim, member, size),
-            7 => sim
-                .network
-                .cuts
-                .extend((0..size).map(|from| (from, member))),
+            7 => sim.network.cuts.extend((0..size).map(|from| (from, member))),
             _ => sim.network.cuts.clear(),
         }
         sim.run(random.up_to(seconds(4)));
@@ -163,11 +156,7 @@ fn lifeguard_keeps_a_stalled_member_from_declaring_others_dead() {
         assert_eq!(score, if has_lifeguard { 7 } else { 0 });
         sim.run(seconds(15));
         assert!(sim.running().all(|it| it.health_score() == 0));
-        sim.totals
-            .deaths
-            .range(4..)
-            .map(|(_, count)| count)
-            .sum::<u64>()
+        sim.totals.deaths.range(4..).map(|(_, count)| count).sum::<u64>()
     });
     assert!(with == 0 && without >= 50, "{with} and {without}");
 }
@@ -203,10 +192,7 @@ fn members_that_leave_are_never_dead_and_only_seeds_are_remembered() {
 fn a_wiped_member_takes_over_its_name_at_a_new_wildcard_address() {
     let mut sim = stopped(4, 0);
     for member in 0..3 {
-        let config = Config {
-            incarnation: 1_000,
-            ..sim.config(member)
-        };
+        let config = Config { incarnation: 1_000, ..sim.config(member) };
         sim.start_with(member, config);
     }
     sim.run(seconds(2));
@@ -216,17 +202,8 @@ fn a_wiped_member_takes_over_its_name_at_a_new_wildcard_address() {
     config.profile.directory.0 = 2;
     sim.start_with(3, config);
     sim.run(seconds(1));
-    let seen = &sim
-        .running()
-        .next()
-        .unwrap()
-        .member(id_of(2))
-        .unwrap()
-        .profile;
-    assert_eq!(
-        (seen.address, seen.directory.0),
-        (sim.network.address(3), 2)
-    );
+    let seen = &sim.running().next().unwrap().member(id_of(2)).unwrap().profile;
+    assert_eq!((seen.address, seen.directory.0), (sim.network.address(3), 2));
     assert_eq!(sim.count_seeing(2, State::Alive), 3);
     assert!(!sim.running().any(|it| it.has_name_conflict(sim.now())));
 }
@@ -234,10 +211,7 @@ fn a_wiped_member_takes_over_its_name_at_a_new_wildcard_address() {
 #[test]
 fn a_restarted_seed_learns_the_incarnation_of_its_predecessor() {
     let mut sim = stopped(4, 0);
-    let config = Config {
-        incarnation: 1_000,
-        ..sim.config(0)
-    };
+    let config = Config { incarnation: 1_000, ..sim.config(0) };
     sim.start_with(0, config);
     sim.start(3);
     sim.run(seconds(2));
@@ -249,17 +223,11 @@ fn a_restarted_seed_learns_the_incarnation_of_its_predecessor() {
 fn two_processes_with_one_name_report_the_conflict() {
     let mut sim = stopped(5, 0);
     (0..4).for_each(|member| sim.start(member));
-    let twin = Config {
-        id: id_of(3),
-        ..sim.config(4)
-    };
+    let twin = Config { id: id_of(3), ..sim.config(4) };
     sim.start_with(4, twin);
     sim.run(seconds(60));
-    let conflicts = |sim: &Sim| {
-        sim.running()
-            .map(|it| it.has_name_conflict(sim.now()))
-            .collect::<Vec<_>>()
-    };
+    let conflicts =
+        |sim: &Sim| sim.running().map(|it| it.has_name_conflict(sim.now())).collect::<Vec<_>>();
     assert_eq!(conflicts(&sim), [false, false, false, true, true]);
     assert!(sim.running().all(|it| it.view.me.claim.incarnation < 30));
     assert_eq!(sim.totals.deaths, [].into());

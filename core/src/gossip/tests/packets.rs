@@ -13,12 +13,7 @@ fn pair(seed: u64) -> (Sim, Gossip, Gossip) {
 }
 
 fn packet(from: &Gossip, to: &Gossip, message: Message) -> Packet {
-    Packet {
-        to: to.view.me.claim,
-        from: from.view.me.clone(),
-        message,
-        updates: Vec::new(),
-    }
+    Packet { to: to.view.me.claim, from: from.view.me.clone(), message, updates: Vec::new() }
 }
 
 fn ping(from: &mut Gossip, to: &Gossip) -> Vec<u8> {
@@ -29,11 +24,7 @@ fn ping(from: &mut Gossip, to: &Gossip) -> Vec<u8> {
 /// Returns the number of bytes sent in response.
 fn deliver(to: &mut Gossip, bytes: &[u8]) -> usize {
     let mut effects = Vec::new();
-    to.step(
-        NOW,
-        Input::Packet(([127, 0, 0, 1], 9).into(), bytes),
-        &mut effects,
-    );
+    to.step(NOW, Input::Packet(([127, 0, 0, 1], 9).into(), bytes), &mut effects);
     let size = |effect: &Effect| match effect {
         Effect::Send { packet, .. } => packet.len(),
         Effect::Changed(_) => 0,
@@ -47,10 +38,7 @@ fn a_packet_has_the_published_layout() {
     let mut packet = packet(&sender, &receiver, Message::Ping(Nanos(9)));
     (packet.to.session, packet.from.claim.session) = (3, 4);
     let bytes = Sealer::new(ClusterId(5), None, 6).seal(&packet.encode());
-    let hex: String = bytes[..bytes.len() - 4]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hex: String = bytes[..bytes.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = "52574731 00 0500000000000000 06000000000000000000000000000000 0100000000000000 \
         0200000000000000 0000000000000000 0300000000000000 00 \
         0100000000000000 0000000000000000 0400000000000000 00 \
@@ -86,52 +74,24 @@ fn every_flipped_bit_and_truncation_is_dropped_and_counted() {
 fn other_keys_clusters_and_addressees_get_no_reply() {
     let (mut sim, mut sender, mut receiver) = pair(1);
     for config in [
-        Config {
-            key: None,
-            ..sim.config(0)
-        },
-        Config {
-            key: Some(Key([7; 32])),
-            ..sim.config(0)
-        },
-        Config {
-            cluster: ClusterId(2),
-            ..sim.config(0)
-        },
+        Config { key: None, ..sim.config(0) },
+        Config { key: Some(Key([7; 32])), ..sim.config(0) },
+        Config { cluster: ClusterId(2), ..sim.config(0) },
     ] {
         let bytes = ping(&mut Gossip::new(NOW, config), &receiver);
         deliver(&mut receiver, &bytes);
     }
-    deliver(
-        &mut receiver,
-        &ping(&mut sender, &Gossip::new(NOW, sim.config(2))),
-    );
-    assert_eq!(
-        receiver.counters(),
-        Counters {
-            wrong_key: 2,
-            foreign: 2,
-            ..Counters::default()
-        }
-    );
+    deliver(&mut receiver, &ping(&mut sender, &Gossip::new(NOW, sim.config(2))));
+    assert_eq!(receiver.counters(), Counters { wrong_key: 2, foreign: 2, ..Counters::default() });
 }
 
 #[test]
 fn a_replay_changes_nothing_even_after_either_side_restarts() {
     let (mut sim, mut sender, mut receiver) = pair(1);
     let recorded = ping(&mut sender, &receiver);
-    assert_eq!(
-        [(); 2].map(|()| deliver(&mut receiver, &recorded)),
-        [recorded.len(), 0]
-    );
+    assert_eq!([(); 2].map(|()| deliver(&mut receiver, &recorded)), [recorded.len(), 0]);
 
-    let mut sender = Gossip::new(
-        NOW,
-        Config {
-            incarnation: 1,
-            ..sim.config(0)
-        },
-    );
+    let mut sender = Gossip::new(NOW, Config { incarnation: 1, ..sim.config(0) });
     let fresh = ping(&mut sender, &receiver);
     assert_ne!(fresh[13..37], recorded[13..37], "the nonces differ");
     for bytes in [&fresh, &recorded, &fresh] {
@@ -142,10 +102,7 @@ fn a_replay_changes_nothing_even_after_either_side_restarts() {
 
     let mut receiver = Gossip::new(NOW, sim.config(1));
     deliver(&mut receiver, &fresh);
-    assert_eq!(
-        (receiver.active_count(), receiver.counters().replayed),
-        (1, 1)
-    );
+    assert_eq!((receiver.active_count(), receiver.counters().replayed), (1, 1));
 }
 
 #[test]
@@ -172,10 +129,7 @@ fn mutated_bodies_round_trip_or_are_refused_and_never_amplify() {
                 record.claim.id = id_of(member);
                 record.claim.state = State::from_code(random.below(4) as u8).unwrap();
                 record.claim.incarnation = u64::MAX >> random.below(64);
-                packet.updates.push(Update {
-                    record,
-                    accusers: vec![id; random.below(5)],
-                });
+                packet.updates.push(Update { record, accusers: vec![id; random.below(5)] });
             }
             let mut body = packet.encode();
             assert_eq!(Packet::decode(&body[..random.below(body.len())]), None);

@@ -138,9 +138,7 @@ impl<B: AsRef<[u8]>> Batch<B> {
             && int(8) == (size - LENGTH_END) as i32
             && int(57) > 0
             && int(23) == int(57) - 1
-            && it
-                .producer()
-                .is_none_or(|it| it.epoch < 1 << 15 && it.sequence < 1 << 31);
+            && it.producer().is_none_or(|it| it.epoch < 1 << 15 && it.sequence < 1 << 31);
         is_valid.then_some(it)
     }
 
@@ -271,8 +269,7 @@ impl Batch {
 
     /// The records of a stored batch. If they cannot be read they are null, so that later offsets hold.
     pub fn messages(&self) -> Vec<Message> {
-        self.try_messages()
-            .unwrap_or_else(|_| vec![Message::default(); self.count() as usize])
+        self.try_messages().unwrap_or_else(|_| vec![Message::default(); self.count() as usize])
     }
 }
 
@@ -312,11 +309,8 @@ impl<'a> Record<'a> {
         let overlong = &mut false;
         let (_attributes, mut rest) = field(plain, overlong)??.split_first()?;
         let time = base_time.checked_add(varint(&mut rest)?)?;
-        let (offset_delta, key, value) = (
-            int(&mut rest, overlong)?,
-            field(&mut rest, overlong)?,
-            field(&mut rest, overlong)?,
-        );
+        let (offset_delta, key, value) =
+            (int(&mut rest, overlong)?, field(&mut rest, overlong)?, field(&mut rest, overlong)?);
         let (count, headers) = (usize::try_from(int(&mut rest, overlong)?).ok()?, rest);
         let size_of = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
         let mut headers_size = 0;
@@ -349,10 +343,7 @@ impl<'a> Record<'a> {
         let share = |slice| buffer.slice_ref(slice);
         let header = || {
             let name = field(&mut self.headers, &mut false)??;
-            Some((
-                share(name),
-                field(&mut self.headers, &mut false)?.map(share),
-            ))
+            Some((share(name), field(&mut self.headers, &mut false)?.map(share)))
         };
         Message {
             headers: std::iter::from_fn(header).collect(),

@@ -61,14 +61,8 @@ impl BlockBuilder {
     #[must_use]
     pub fn begin(run: &mut BytesMut, start: BlockStart) -> Self {
         assert!(run.len().is_multiple_of(BLOCK_ALIGN), "blocks are aligned");
-        assert!(
-            start.index.0 > 0 && start.term.0 > 0,
-            "index and term begin at 1"
-        );
-        assert!(
-            start.commit < start.index,
-            "a block's commit index is below its index"
-        );
+        assert!(start.index.0 > 0 && start.term.0 > 0, "index and term begin at 1");
+        assert!(start.commit < start.index, "a block's commit index is below its index");
         assert!(
             run.capacity() - run.len() >= BLOCK_HEADER_SIZE,
             "the run's buffer must not reallocate"
@@ -195,10 +189,7 @@ impl BlockBuilder {
     /// write batch and returns `None`.
     #[must_use]
     pub fn finish(self, run: &mut BytesMut) -> Option<BlockHeader> {
-        assert!(
-            run.len() >= self.at + BLOCK_HEADER_SIZE,
-            "this block ends the run"
-        );
+        assert!(run.len() >= self.at + BLOCK_HEADER_SIZE, "this block ends the run");
         if self.append_count == 0 && self.start.kind != BlockKind::NoOp {
             run.truncate(self.at);
             return None;
@@ -222,10 +213,7 @@ impl BlockBuilder {
         header.sum = block_sum(&bytes, appends, self.append_count);
         put_u32(&mut bytes, SUM_AT, header.sum);
         run[self.at..self.at + BLOCK_HEADER_SIZE].copy_from_slice(&bytes);
-        assert!(
-            header.size as usize <= BLOCK_SIZE_MAX,
-            "the block is within the size limit"
-        );
+        assert!(header.size as usize <= BLOCK_SIZE_MAX, "the block is within the size limit");
         Some(header)
     }
 }
@@ -280,9 +268,7 @@ mod tests {
         let mut builder = BlockBuilder::begin(&mut run, start(1, 100, 0));
         for records in [&[b"one".as_slice(), b""][..], &[b"three"]] {
             let (header, payload) = payload(records);
-            builder
-                .push(&mut run, &header, payload.chunks(2))
-                .expect("a valid append");
+            builder.push(&mut run, &header, payload.chunks(2)).expect("a valid append");
         }
         assert_eq!(builder.next_offset(), Offset(103));
         builder.finish(&mut run).expect("a block with appends");
@@ -296,17 +282,11 @@ mod tests {
         assert_eq!(block.bytes().len(), run.len());
         assert_eq!(block.header().next_offset(), Offset(103));
         assert_eq!(BlockHeader::read(&run), Ok(*block.header()));
-        let offsets: Vec<_> = block
-            .appends()
-            .map(|append| append.first_offset.0)
-            .collect();
+        let offsets: Vec<_> = block.appends().map(|append| append.first_offset.0).collect();
         assert_eq!(offsets, [100, 102]);
         let records: Vec<_> = block.records().collect();
-        let expected: [(Offset, &[u8]); 3] = [
-            (Offset(100), b"one"),
-            (Offset(101), b""),
-            (Offset(102), b"three"),
-        ];
+        let expected: [(Offset, &[u8]); 3] =
+            [(Offset(100), b"one"), (Offset(101), b""), (Offset(102), b"three")];
         assert_eq!(records, expected);
     }
 
@@ -316,11 +296,7 @@ mod tests {
         for bit in 0..run.len() * 8 {
             let mut flipped = run.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                Block::check(&flipped).is_err(),
-                "bit {bit} of {}",
-                run.len() * 8
-            );
+            assert!(Block::check(&flipped).is_err(), "bit {bit} of {}", run.len() * 8);
         }
     }
 
@@ -337,49 +313,29 @@ mod tests {
         let mut run = BytesMut::with_capacity(1 << 20);
         let mut builder = BlockBuilder::begin(&mut run, start(2, 0, 7));
         let (good, bytes) = payload(&[b"good"]);
-        builder
-            .push(&mut run, &good, [bytes.as_slice()].into_iter())
-            .expect("a valid append");
+        builder.push(&mut run, &good, [bytes.as_slice()].into_iter()).expect("a valid append");
         let before = run.clone();
         let mut push = |header: &AppendHeader, chunks: &[&[u8]]| {
             let pushed = builder.push(&mut run, header, chunks.iter().copied());
             assert_eq!(run, before, "{pushed:?}");
             pushed.expect_err("an invalid append")
         };
-        let sum = AppendHeader {
-            payload_sum: good.payload_sum ^ 1,
-            ..good
-        };
+        let sum = AppendHeader { payload_sum: good.payload_sum ^ 1, ..good };
         assert_eq!(push(&sum, &[&bytes]), BlockError::PayloadSum);
         assert_eq!(push(&good, &[&bytes, b"x"]), BlockError::PayloadSize);
         assert_eq!(push(&good, &[&bytes[1..]]), BlockError::PayloadSize);
-        let large = AppendHeader {
-            payload_size: APPEND_PAYLOAD_SIZE_MAX as u32 + 1,
-            ..good
-        };
+        let large = AppendHeader { payload_size: APPEND_PAYLOAD_SIZE_MAX as u32 + 1, ..good };
         assert_eq!(push(&large, &[&bytes]), BlockError::PayloadSize);
-        let none = AppendHeader {
-            record_count: 0,
-            ..good
-        };
+        let none = AppendHeader { record_count: 0, ..good };
         assert_eq!(push(&none, &[&bytes]), BlockError::RecordCount);
-        let two = AppendHeader {
-            record_count: 2,
-            ..good
-        };
+        let two = AppendHeader { record_count: 2, ..good };
         assert_eq!(push(&two, &[&bytes]), BlockError::RecordCount);
         let mut framing = bytes.clone();
         framing[0] = 3;
-        let header = AppendHeader {
-            payload_sum: crc32c(&framing),
-            ..good
-        };
+        let header = AppendHeader { payload_sum: crc32c(&framing), ..good };
         assert_eq!(push(&header, &[&framing]), BlockError::Framing);
         framing[..4].copy_from_slice(&(RECORD_SIZE_MAX as u32 + 1).to_le_bytes());
-        let header = AppendHeader {
-            payload_sum: crc32c(&framing),
-            ..good
-        };
+        let header = AppendHeader { payload_sum: crc32c(&framing), ..good };
         assert_eq!(push(&header, &[&framing]), BlockError::RecordSize);
         let header = builder.finish(&mut run).expect("the valid append remains");
         assert_eq!((header.append_count, header.record_count), (1, 1));
@@ -397,13 +353,8 @@ mod tests {
     #[test]
     fn a_no_op_is_its_header() {
         let mut run = BytesMut::with_capacity(4096);
-        let no_op = BlockStart {
-            kind: BlockKind::NoOp,
-            ..start(4, 50, 9)
-        };
-        let header = BlockBuilder::begin(&mut run, no_op)
-            .finish(&mut run)
-            .expect("a no-op");
+        let no_op = BlockStart { kind: BlockKind::NoOp, ..start(4, 50, 9) };
+        let header = BlockBuilder::begin(&mut run, no_op).finish(&mut run).expect("a no-op");
         assert_eq!(header.size as usize, BLOCK_HEADER_SIZE);
         let block = Block::check(&run).expect("a no-op is a block");
         assert_eq!(block.header().next_offset(), Offset(50));
@@ -427,9 +378,7 @@ mod tests {
         let (header, payload) = payload(&[&record]);
         let mut run = BytesMut::with_capacity(BLOCK_SIZE_MAX);
         let mut builder = BlockBuilder::begin(&mut run, start(1, 0, 0));
-        builder
-            .push(&mut run, &header, payload.chunks(65_536))
-            .expect("it fits");
+        builder.push(&mut run, &header, payload.chunks(65_536)).expect("it fits");
         assert!(!builder.fits(run.len(), payload.len()));
         builder.finish(&mut run).expect("a block");
         assert_eq!(

@@ -50,9 +50,7 @@ fn snappy(bytes: &[u8], size_max: usize) -> Result<Vec<u8>, BatchError> {
             return Err(BatchError::TooLarge);
         }
         plain.resize(end, 0);
-        snap::raw::Decoder::new()
-            .decompress(block, &mut plain[start..])
-            .map_err(corrupt)?;
+        snap::raw::Decoder::new().decompress(block, &mut plain[start..]).map_err(corrupt)?;
     }
     Ok(plain)
 }
@@ -61,10 +59,7 @@ pub(super) fn snappy_blocks(bytes: &[u8]) -> Result<Vec<&[u8]>, BatchError> {
     if !bytes.starts_with(XERIAL_MAGIC) {
         return Ok(vec![bytes]);
     }
-    let (mut blocks, mut rest) = (
-        Vec::new(),
-        bytes.get(XERIAL_HEADER_SIZE..).unwrap_or_default(),
-    );
+    let (mut blocks, mut rest) = (Vec::new(), bytes.get(XERIAL_HEADER_SIZE..).unwrap_or_default());
     while !rest.is_empty() {
         let split = rest
             .split_first_chunk()

@@ -199,10 +199,7 @@ mod tests {
         assert_eq!(all.len(), 41, "decoding stops at 16 MiB");
         all.extend(read(stored.clone(), 41).0);
         let sizes = Vec::from_iter(all.iter().map(|it| it.bytes.len()));
-        assert_eq!(
-            sizes,
-            [&[VALUE_SIZE; 6][..], &[0; 5], &[VALUE_SIZE; 36]].concat()
-        );
+        assert_eq!(sizes, [&[VALUE_SIZE; 6][..], &[0; 5], &[VALUE_SIZE; 36]].concat());
 
         let expand = |from: u64| {
             let expansion = Expansion {

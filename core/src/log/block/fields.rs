@@ -3,19 +3,11 @@
 use bytes::{BufMut, BytesMut};
 
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(
-        bytes[at..at + 4]
-            .try_into()
-            .expect("four bytes were sliced"),
-    )
+    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes were sliced"))
 }
 
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(
-        bytes[at..at + 8]
-            .try_into()
-            .expect("eight bytes were sliced"),
-    )
+    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes were sliced"))
 }
 
 pub(crate) fn put_u32(bytes: &mut [u8], at: usize, value: u32) {
@@ -44,9 +36,6 @@ pub(crate) fn all_zero(bytes: &[u8]) -> bool {
 /// Zeros up to the next multiple of `unit`, counted from the buffer's start.
 pub(crate) fn pad(buffer: &mut BytesMut, unit: usize) {
     let size = round_up(buffer.len(), unit);
-    assert!(
-        size <= buffer.capacity(),
-        "padding must not reallocate the run's buffer"
-    );
+    assert!(size <= buffer.capacity(), "padding must not reallocate the run's buffer");
     buffer.put_bytes(0, size - buffer.len());
 }

@@ -125,10 +125,7 @@ impl ItemHeader {
     }
 
     pub(crate) fn write(&self, bytes: &mut [u8]) {
-        assert!(
-            (self.size as usize).is_multiple_of(ITEM_ALIGN),
-            "items are padded"
-        );
+        assert!((self.size as usize).is_multiple_of(ITEM_ALIGN), "items are padded");
         put_u32(bytes, SIZE_AT, self.size);
         bytes[KIND_AT] = self.kind as u8;
         bytes[FLAGS_AT] = 0;
@@ -176,15 +173,8 @@ const DETAIL_ENDS_IN_HOLE: u8 = 8;
 /// The hard state of `group` as an item.
 pub(crate) fn write_hard_state(group: GroupId, voter: &VoterState) -> [u8; HARD_STATE_SIZE] {
     let hard = voter.hard;
-    assert!(
-        hard.vote != Some(NodeId(0)),
-        "node 0 is reserved for the absence of a vote"
-    );
-    let ends_in_hole = if voter.ends_in_hole {
-        DETAIL_ENDS_IN_HOLE
-    } else {
-        0
-    };
+    assert!(hard.vote != Some(NodeId(0)), "node 0 is reserved for the absence of a vote");
+    let ends_in_hole = if voter.ends_in_hole { DETAIL_ENDS_IN_HOLE } else { 0 };
     let mut bytes = [0; HARD_STATE_SIZE];
     ItemHeader {
         size: HARD_STATE_SIZE as u32,
@@ -212,15 +202,9 @@ pub(crate) fn check_hard_state(bytes: &[u8]) -> Result<(GroupId, VoterState), It
     }
     let bytes = check_sum(bytes, &header)?;
     let vote = u64_at(bytes, VOTE_AT);
-    let hard = HardState {
-        term: Term(u64_at(bytes, TERM_AT)),
-        vote: (vote != 0).then_some(NodeId(vote)),
-    };
-    let voter = VoterState {
-        hard,
-        doubt,
-        ends_in_hole: header.detail & DETAIL_ENDS_IN_HOLE != 0,
-    };
+    let hard =
+        HardState { term: Term(u64_at(bytes, TERM_AT)), vote: (vote != 0).then_some(NodeId(vote)) };
+    let voter = VoterState { hard, doubt, ends_in_hole: header.detail & DETAIL_ENDS_IN_HOLE != 0 };
     Ok((header.group, voter))
 }
 
@@ -230,10 +214,7 @@ mod tests {
 
     #[test]
     fn a_hard_state_round_trips_and_bit_flips_are_detected() {
-        let hard = HardState {
-            term: Term(7),
-            vote: Some(NodeId(42)),
-        };
+        let hard = HardState { term: Term(7), vote: Some(NodeId(42)) };
         let voter = |code: u8| VoterState {
             hard,
             doubt: Doubt::from_code(code % 8).expect("three bits"),

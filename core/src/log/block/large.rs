@@ -202,11 +202,7 @@ mod tests {
                 epoch: Epoch(0),
                 record_count: 1,
             };
-            let append = Append {
-                header,
-                payload,
-                first_offset: Offset(0),
-            };
+            let append = Append { header, payload, first_offset: Offset(0) };
             assert_eq!(append.stub()?.encode(), payload[..STUB_SIZE]);
             Some(append.to_messages())
         };

@@ -42,10 +42,7 @@ impl<T: Into<Bytes>> From<T> for Message {
 impl Message {
     /// A record without attributes.
     pub fn new(value: impl Into<Bytes>) -> Self {
-        Self {
-            value: Some(value.into()),
-            ..Self::default()
-        }
+        Self { value: Some(value.into()), ..Self::default() }
     }
 
     /// Sets the key.
@@ -94,10 +91,7 @@ impl Message {
     }
 
     pub(crate) fn headers_size(&self) -> usize {
-        self.headers
-            .iter()
-            .map(|(name, value)| 8 + name.len() + size_of(value))
-            .sum()
+        self.headers.iter().map(|(name, value)| 8 + name.len() + size_of(value)).sum()
     }
 
     /// Writes the size and the attributes. The value must follow.
@@ -156,22 +150,15 @@ pub(crate) struct MessageRef<'a> {
 
 impl<'a> MessageRef<'a> {
     pub(super) fn plain(value: &'a [u8]) -> Self {
-        Self {
-            value: Some(value),
-            ..Self::default()
-        }
+        Self { value: Some(value), ..Self::default() }
     }
 
     /// Parses a record with attributes.
     pub(super) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
-        let flags = bytes
-            .try_get_u8()
-            .ok()
-            .filter(|flags| (1..2 * FLAG_HEADERS).contains(flags))?;
-        let timestamp = (flags & FLAG_TIMESTAMP != 0)
-            .then(|| bytes.try_get_i64_le())
-            .transpose()
-            .ok()?;
+        let flags =
+            bytes.try_get_u8().ok().filter(|flags| (1..2 * FLAG_HEADERS).contains(flags))?;
+        let timestamp =
+            (flags & FLAG_TIMESTAMP != 0).then(|| bytes.try_get_i64_le()).transpose().ok()?;
         let key = match flags & FLAG_KEY {
             0 => None,
             _ => Some(field(&mut bytes)??),
@@ -187,23 +174,14 @@ impl<'a> MessageRef<'a> {
         }
         let headers = &headers[..headers.len() - bytes.len()];
         let value = (flags & FLAG_NULL_VALUE == 0).then_some(bytes);
-        (value.is_some() || bytes.is_empty()).then_some(Self {
-            value,
-            key,
-            headers,
-            timestamp,
-        })
+        (value.is_some() || bytes.is_empty()).then_some(Self { value, key, headers, timestamp })
     }
 
     /// The message as slices of `buffer`, which holds this record.
     pub(crate) fn share(mut self, buffer: &Bytes) -> Message {
         let share = |slice| buffer.slice_ref(slice);
-        let header = || {
-            Some((
-                share(field(&mut self.headers)??),
-                field(&mut self.headers)?.map(share),
-            ))
-        };
+        let header =
+            || Some((share(field(&mut self.headers)??), field(&mut self.headers)?.map(share)));
         Message {
             headers: std::iter::from_fn(header).collect(),
             value: self.value.map(share),
@@ -224,10 +202,7 @@ mod tests {
 
     #[test]
     fn the_layout_is_stable_and_only_canonical_bytes_parse() {
-        let message = Message::new("v")
-            .with_key("k")
-            .with_header("n", "")
-            .with_timestamp(258);
+        let message = Message::new("v").with_key("k").with_header("n", "").with_timestamp(258);
         let encode = |message: &Message| {
             let mut out = Vec::new();
             message.encode_prefix(&mut out);

@@ -249,12 +249,7 @@ impl BlockHeader {
         if (self.kind == BlockKind::Records) != (self.record_count > 0) {
             return Err(BlockError::RecordCount);
         }
-        if self
-            .first_offset
-            .0
-            .checked_add(u64::from(self.record_count))
-            .is_none()
-        {
+        if self.first_offset.0.checked_add(u64::from(self.record_count)).is_none() {
             return Err(BlockError::RecordCount);
         }
         Ok(())
@@ -378,9 +373,8 @@ pub const fn append_size(payload_size: usize) -> usize {
 
 /// Checksums the header (with sum zeroed) and the append headers, whose bounds must be valid.
 pub(super) fn block_sum(header: &[u8], appends: &[u8], append_count: u32) -> u32 {
-    let mut unsummed: [u8; BLOCK_HEADER_SIZE] = header[..BLOCK_HEADER_SIZE]
-        .try_into()
-        .expect("sliced to its size");
+    let mut unsummed: [u8; BLOCK_HEADER_SIZE] =
+        header[..BLOCK_HEADER_SIZE].try_into().expect("sliced to its size");
     put_u32(&mut unsummed, SUM_AT, 0);
     let mut sum = Sum::new();
     sum.update(&unsummed);
@@ -416,10 +410,7 @@ impl<'a> Block<'a> {
             return Err(BlockError::Sum);
         }
         let block = Self { header, bytes };
-        for append in block
-            .appends()
-            .filter(|_| !bugs::is_on(Bug::ChecksumNotVerified))
-        {
+        for append in block.appends().filter(|_| !bugs::is_on(Bug::ChecksumNotVerified)) {
             if crc32c(append.payload) != append.header.payload_sum {
                 return Err(BlockError::PayloadSum);
             }
@@ -435,10 +426,7 @@ impl<'a> Block<'a> {
             }
         }
         // A trim cannot pass the end of the log.
-        if block
-            .trim()
-            .is_some_and(|before| before > header.first_offset)
-        {
+        if block.trim().is_some_and(|before| before > header.first_offset) {
             return Err(BlockError::Position);
         }
         Ok(block)
@@ -455,17 +443,8 @@ impl<'a> Block<'a> {
     pub(crate) fn own_time_mark(&self) -> u32 {
         let (attributes, batch, stub) = (true, true, true);
         let appends = self.appends().filter(|_| self.time_mark() > 0);
-        let marks = appends.map(|it| {
-            check_payload(
-                &it.header,
-                it.payload,
-                Allowed {
-                    attributes,
-                    batch,
-                    stub,
-                },
-            )
-        });
+        let marks = appends
+            .map(|it| check_payload(&it.header, it.payload, Allowed { attributes, batch, stub }));
         marks.map(|it| it.unwrap_or(u32::MAX)).max().unwrap_or(0)
     }
 
@@ -519,13 +498,7 @@ impl<'a> Block<'a> {
         put_u64(bytes, COMMIT_AT, commit.0);
         let sum = block_sum(bytes, &bytes[BLOCK_HEADER_SIZE..], self.header.append_count);
         put_u32(bytes, SUM_AT, sum);
-        let header = BlockHeader {
-            sum,
-            index,
-            previous_sum,
-            commit,
-            ..self.header
-        };
+        let header = BlockHeader { sum, index, previous_sum, commit, ..self.header };
         Block { header, bytes }
     }
 
@@ -557,11 +530,7 @@ impl<'a> Block<'a> {
         (0..self.header.append_count).map(move |_| {
             let header = AppendHeader::read(rest);
             let end = APPEND_HEADER_SIZE + header.payload_size as usize;
-            let append = Append {
-                header,
-                payload: &rest[APPEND_HEADER_SIZE..end],
-                first_offset,
-            };
+            let append = Append { header, payload: &rest[APPEND_HEADER_SIZE..end], first_offset };
             rest = &rest[append_size(header.payload_size as usize)..];
             first_offset.0 += u64::from(header.record_count);
             append

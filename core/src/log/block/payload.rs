@@ -22,10 +22,7 @@ pub struct Records<'a> {
 /// [`BlockError::RecordSize`], [`BlockError::Framing`] or [`BlockError::RecordCount`].
 pub fn records(payload: &[u8], record_count: u32) -> Result<Records<'_>, BlockError> {
     check_records(payload, record_count, false, RECORD_SIZE_MAX)?;
-    Ok(Records {
-        rest: payload,
-        left: record_count,
-    })
+    Ok(Records { rest: payload, left: record_count })
 }
 
 /// What a payload may hold besides plain records.
@@ -48,12 +45,7 @@ pub(super) fn check_payload(
     match Batch::of_payload(payload).filter(|_| allowed.batch) {
         Some(batch) if batch.count() == header.record_count => Ok(time_mark(batch.max_timestamp())),
         Some(_) => Err(BlockError::RecordCount),
-        None => check_records(
-            payload,
-            header.record_count,
-            allowed.attributes,
-            RECORD_SIZE_MAX,
-        ),
+        None => check_records(payload, header.record_count, allowed.attributes, RECORD_SIZE_MAX),
     }
 }
 
@@ -63,11 +55,7 @@ fn check_records(
     allows_attributes: bool,
     size_max: usize,
 ) -> Result<u32, BlockError> {
-    let mask = if allows_attributes {
-        !HAS_ATTRIBUTES
-    } else {
-        u32::MAX
-    };
+    let mask = if allows_attributes { !HAS_ATTRIBUTES } else { u32::MAX };
     let (mut rest, mut mark) = (payload, 0);
     for _ in 0..record_count {
         if rest.len() < RECORD_PREFIX_SIZE {
@@ -108,10 +96,7 @@ impl<'a> Iterator for Records<'a> {
 
 /// Puts one record into a payload. `record` is at most [`RECORD_SIZE_MAX`] bytes.
 pub fn write_record(out: &mut impl BufMut, record: &[u8]) {
-    assert!(
-        record.len() <= RECORD_SIZE_MAX,
-        "the record exceeds the size limit"
-    );
+    assert!(record.len() <= RECORD_SIZE_MAX, "the record exceeds the size limit");
     out.put_u32_le(record.len() as u32);
     out.put_slice(record);
 }
@@ -142,14 +127,7 @@ impl<'a> Append<'a> {
     /// Its native records.
     pub(super) fn values(self) -> Records<'a> {
         let is_native = self.batch().is_none() && self.stub().is_none();
-        Records {
-            rest: self.payload,
-            left: if is_native {
-                self.header.record_count
-            } else {
-                0
-            },
-        }
+        Records { rest: self.payload, left: if is_native { self.header.record_count } else { 0 } }
     }
 
     /// Its native records, with their attributes.
@@ -179,10 +157,7 @@ impl<'a> Append<'a> {
             return self.messages_in(&Bytes::copy_from_slice(body));
         }
         let payload = Bytes::copy_from_slice(self.payload);
-        let copy = Append {
-            payload: &payload,
-            ..self
-        };
+        let copy = Append { payload: &payload, ..self };
         match copy.batch() {
             Some(batch) => batch.share(&payload).messages(),
             None => copy.messages().map(|it| it.share(&payload)).collect(),

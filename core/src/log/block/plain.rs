@@ -26,31 +26,13 @@ impl Block<'_> {
             return put_u32(copy, SUM_AT, sum);
         }
         out.reserve(self.bytes.len());
-        let BlockHeader {
-            group,
-            kind,
-            index,
-            term,
-            first_offset,
-            previous_sum,
-            commit,
-            ..
-        } = self.header;
-        let start = BlockStart {
-            group,
-            kind,
-            index,
-            term,
-            first_offset,
-            previous_sum,
-            commit,
-        };
+        let BlockHeader { group, kind, index, term, first_offset, previous_sum, commit, .. } =
+            self.header;
+        let start = BlockStart { group, kind, index, term, first_offset, previous_sum, commit };
         let (mut builder, mut payload) = (BlockBuilder::begin(out, start), Vec::new());
         for append in self.appends() {
             payload.clear();
-            append
-                .values()
-                .for_each(|value| write_record(&mut payload, value));
+            append.values().for_each(|value| write_record(&mut payload, value));
             let header = AppendHeader {
                 payload_sum: crc32c(&payload),
                 payload_size: payload.len() as u32,

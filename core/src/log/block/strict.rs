@@ -66,9 +66,7 @@ fn gzip(bytes: &[u8], size_max: usize) -> Option<Vec<u8>> {
     let (checksum, size) = (trailer.get_u32_le(), trailer.get_u32_le() as usize);
     let mut plain = (size <= size_max).then(|| vec![0; size])?;
     let (mut decoder, mut crc) = (Decompress::new(false), Crc::new());
-    let status = decoder
-        .decompress(body, &mut plain, FlushDecompress::Finish)
-        .ok()?;
+    let status = decoder.decompress(body, &mut plain, FlushDecompress::Finish).ok()?;
     let sizes = (decoder.total_in() as usize, decoder.total_out() as usize);
     (status == Status::StreamEnd && sizes == (body.len(), size)).then(|| crc.update(&plain))?;
     (crc.sum() == checksum).then_some(plain)
@@ -76,10 +74,7 @@ fn gzip(bytes: &[u8], size_max: usize) -> Option<Vec<u8>> {
 
 fn snappy(blocks: &[&[u8]]) -> Checked {
     let has_size = |block: &&[u8]| block.iter().take(5).any(|byte| *byte < 0x80);
-    require(
-        blocks.iter().all(has_size),
-        "a snappy block's size takes more than five bytes",
-    )
+    require(blocks.iter().all(has_size), "a snappy block's size takes more than five bytes")
 }
 
 fn lz4(bytes: &[u8]) -> Checked {
@@ -97,10 +92,7 @@ fn lz4(bytes: &[u8]) -> Checked {
             return require(rest.is_empty(), "bytes follow its LZ4 frame");
         }
         // The Java client takes an empty block for the end of the frame.
-        require(
-            word != LZ4_STORED || rest.starts_with(&[0; 4]),
-            "an LZ4 block is empty",
-        )?;
+        require(word != LZ4_STORED || rest.starts_with(&[0; 4]), "an LZ4 block is empty")?;
         let block = take(rest, (word & !LZ4_STORED) as usize)?;
         if word & LZ4_STORED == 0 {
             lz4_block(block, block_size_max)?;

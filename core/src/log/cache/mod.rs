@@ -101,10 +101,7 @@ impl Cache {
             Some(it) if it.bounds.last < new.first => entries.len(),
             _ => entries.partition_point(|it| it.bounds.last < new.first),
         };
-        if entries
-            .get(at)
-            .is_some_and(|it| it.bounds.first <= new.last)
-        {
+        if entries.get(at).is_some_and(|it| it.bounds.first <= new.last) {
             let mut rest = bytes;
             while new.first < new.last && !rest.is_empty() {
                 let block = rest.split_to(header(&rest).size as usize);
@@ -122,16 +119,7 @@ impl Cache {
             before.slices.push(bytes);
         } else {
             let (bounds, slices) = (new, vec![bytes]);
-            entries.insert(
-                at,
-                Entry {
-                    bounds,
-                    slices,
-                    size,
-                    slab,
-                    is_unread,
-                },
-            );
+            entries.insert(at, Entry { bounds, slices, size, slab, is_unread });
             used.keys.push((log, new.first));
             index_size += ENTRY_SIZE;
         }
@@ -144,11 +132,7 @@ impl Cache {
     /// Adds cached blocks to a reply, up to the first that is missing.
     pub(crate) fn extend(&mut self, log: GroupId, reply: &mut Reply) {
         let entries = match bugs::is_on(Bug::CacheServesOtherLog) {
-            true => self
-                .logs
-                .range_mut(log..)
-                .map(|it| it.1)
-                .find(|it| !it.is_empty()),
+            true => self.logs.range_mut(log..).map(|it| it.1).find(|it| !it.is_empty()),
             false => self.logs.get_mut(&log),
         };
         let Some(entries) = entries else { return };
@@ -228,21 +212,12 @@ pub(crate) struct Reply {
 impl Reply {
     /// Takes blocks from the one that holds `from` up to `last_max`: at most `size_max` bytes, but at least one block.
     pub(crate) fn new(from: Offset, last_max: Index, size_max: usize) -> Self {
-        Self {
-            end: from,
-            last_max,
-            size_max,
-            ..Self::default()
-        }
+        Self { end: from, last_max, size_max, ..Self::default() }
     }
 
     /// Takes only this block.
     pub(crate) fn of_block(index: Index) -> Self {
-        Self {
-            next: Some(index),
-            last_max: index,
-            ..Self::default()
-        }
+        Self { next: Some(index), last_max: index, ..Self::default() }
     }
 
     /// Whether the block with this index and end precedes the next one that the reply needs.
@@ -276,8 +251,7 @@ impl Reply {
                 taken.end += size;
             }
             let is_full = taken.end < slice.len();
-            self.slices
-                .extend((!taken.is_empty()).then(|| slice.slice(taken)));
+            self.slices.extend((!taken.is_empty()).then(|| slice.slice(taken)));
             if is_full {
                 break;
             }

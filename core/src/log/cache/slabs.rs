@@ -90,13 +90,7 @@ pub(super) struct Used {
 
 impl Used {
     fn new(slab: Slab, is_read: bool) -> Self {
-        Self {
-            slab,
-            is_read,
-            runs: Vec::new(),
-            keys: Vec::new(),
-            index_size: 0,
-        }
+        Self { slab, is_read, runs: Vec::new(), keys: Vec::new(), index_size: 0 }
     }
 
     pub(super) fn address(&self) -> usize {
@@ -131,11 +125,7 @@ pub(super) struct Slabs {
 
 impl Slabs {
     pub(super) fn new(size: usize, window_count: usize) -> Self {
-        Self {
-            size,
-            window_count,
-            ..Self::default()
-        }
+        Self { size, window_count, ..Self::default() }
     }
 
     /// The slab that has these bytes.
@@ -149,9 +139,7 @@ impl Slabs {
     fn count_max(&self) -> usize {
         let count = self.limit.unwrap_or(0) / self.size;
         // However large the index is, reading ahead needs two slabs.
-        let count = count
-            .saturating_sub(self.index_size / self.size)
-            .max(count.min(2));
+        let count = count.saturating_sub(self.index_size / self.size).max(count.min(2));
         count.saturating_sub(self.held.len().saturating_sub(HELD_COUNT_MAX))
     }
 
@@ -344,19 +332,10 @@ impl Cache {
     /// The bytes beyond the window that are in use, free and held, the limit, and the bytes evicted so far.
     pub(crate) fn usage(&self) -> [u64; 5] {
         let (slabs, size) = (&self.slabs, self.slabs.size);
-        let [used, free, held] = [
-            slabs.kept.len() + slabs.index_size / size,
-            slabs.free.len(),
-            slabs.held.len(),
-        ];
-        [
-            used * size,
-            free * size,
-            held * size,
-            slabs.limit.unwrap_or(0),
-            slabs.evicted_size,
-        ]
-        .map(|it| it as u64)
+        let [used, free, held] =
+            [slabs.kept.len() + slabs.index_size / size, slabs.free.len(), slabs.held.len()];
+        [used * size, free * size, held * size, slabs.limit.unwrap_or(0), slabs.evicted_size]
+            .map(|it| it as u64)
     }
 
     /// Whether readers may get slices. Otherwise they hold too many slabs, and must get copies.

@@ -40,10 +40,7 @@ impl Arenas {
     /// yet.
     #[must_use]
     pub fn new(size: usize, count_max: usize) -> Self {
-        assert!(
-            size > 0 && size.is_multiple_of(SECTOR_SIZE),
-            "arenas are whole sectors"
-        );
+        assert!(size > 0 && size.is_multiple_of(SECTOR_SIZE), "arenas are whole sectors");
         assert!(count_max > 0, "at least one arena");
         Self {
             size,
@@ -80,14 +77,8 @@ impl Arenas {
             self.parked.push_back(full);
         }
         self.left = self.size;
-        assert!(
-            self.current.capacity() >= self.left,
-            "a whole arena has room"
-        );
-        assert!(
-            self.parked.len() < self.count(),
-            "no buffer is counted twice"
-        );
+        assert!(self.current.capacity() >= self.left, "a whole arena has room");
+        assert!(self.parked.len() < self.count(), "no buffer is counted twice");
         true
     }
 
@@ -97,21 +88,14 @@ impl Arenas {
         if self.count() > 0 && self.current.try_reclaim(whole) {
             return Some(align(std::mem::take(&mut self.current)));
         }
-        if let Some(at) = self
-            .parked
-            .iter_mut()
-            .position(|arena| arena.try_reclaim(whole))
-        {
+        if let Some(at) = self.parked.iter_mut().position(|arena| arena.try_reclaim(whole)) {
             return self.parked.remove(at).map(align);
         }
         if self.count() == self.count_max {
             return None;
         }
         let arena = BytesMut::with_capacity(whole);
-        self.regions.push(Region {
-            address: arena.as_ptr().addr(),
-            size: whole,
-        });
+        self.regions.push(Region { address: arena.as_ptr().addr(), size: whole });
         Some(align(arena))
     }
 
@@ -130,10 +114,7 @@ impl Arenas {
     /// Splits off the written bytes, which must be whole sectors.
     #[must_use]
     pub fn cut(&mut self) -> BytesMut {
-        assert!(
-            self.current.len().is_multiple_of(SECTOR_SIZE),
-            "runs are sector-aligned"
-        );
+        assert!(self.current.len().is_multiple_of(SECTOR_SIZE), "runs are sector-aligned");
         self.left -= self.current.len();
         self.current.split()
     }
@@ -159,10 +140,7 @@ fn align(mut arena: BytesMut) -> BytesMut {
         arena.resize(SECTOR_SIZE - over, 0);
         arena.advance(SECTOR_SIZE - over);
     }
-    assert!(
-        arena.as_ptr().addr().is_multiple_of(SECTOR_SIZE),
-        "direct I/O needs alignment"
-    );
+    assert!(arena.as_ptr().addr().is_multiple_of(SECTOR_SIZE), "direct I/O needs alignment");
     arena
 }
 

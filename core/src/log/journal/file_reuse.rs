@@ -62,17 +62,10 @@ impl FileReuse {
     pub(crate) fn claim(&mut self, lsn: Lsn) -> u8 {
         self.claimed_file = self.claimed_file.max(self.needed_file());
         let file = self.ring.file_of(lsn);
-        let kept = file
-            .checked_sub(self.claimed_file)
-            .expect("the needed file is not after this one");
-        assert!(
-            kept < u64::from(self.ring.file_count),
-            "needed files are not overwritten"
-        );
-        let last = self
-            .claims
-            .back()
-            .map_or(self.granted_file, |(_, file)| *file);
+        let kept =
+            file.checked_sub(self.claimed_file).expect("the needed file is not after this one");
+        assert!(kept < u64::from(self.ring.file_count), "needed files are not overwritten");
+        let last = self.claims.back().map_or(self.granted_file, |(_, file)| *file);
         if self.claimed_file > last {
             self.claims.push_back((lsn, self.claimed_file));
         }
@@ -82,9 +75,7 @@ impl FileReuse {
     /// Records that, as of the flush at `lsn`, its file holds the state of all groups.
     pub(crate) fn complete(&mut self, lsn: Lsn) {
         let file = self.ring.file_of(lsn);
-        let known = self
-            .complete_pending
-            .map_or(self.complete_file, |(_, file)| file);
+        let known = self.complete_pending.map_or(self.complete_file, |(_, file)| file);
         if file > known {
             self.complete_pending = Some((lsn, file));
         }
@@ -118,7 +109,6 @@ impl FileReuse {
 
     /// The start of the first file that may not be overwritten.
     pub(crate) fn end(&self) -> Lsn {
-        self.ring
-            .start_of(self.granted_file + u64::from(self.ring.file_count))
+        self.ring.start_of(self.granted_file + u64::from(self.ring.file_count))
     }
 }

@@ -263,11 +263,7 @@ impl<'a> Flush<'a> {
         let mut vote_count = 0;
         while at < items_end {
             let (item, size) = check_item(&bytes[at..items_end])?;
-            let summed = if let Item::Block(_) = item {
-                BLOCK_HEADER_SIZE
-            } else {
-                size
-            };
+            let summed = if let Item::Block(_) = item { BLOCK_HEADER_SIZE } else { size };
             sum.update(&bytes[at..at + summed]);
             vote_count += usize::from(matches!(item, Item::HardState { .. }));
             items.push((at as u32, item));
@@ -336,11 +332,7 @@ mod tests {
 
     /// A flush with one item of each kind.
     fn flush() -> Bytes {
-        let ring = Ring {
-            file_size: 512 << 10,
-            file_count: 3,
-            run_size: 64 << 10,
-        };
+        let ring = Ring { file_size: 512 << 10, file_count: 3, run_size: 64 << 10 };
         let mut journal = Journal::open(JournalRecovered::fresh(ring, 9));
         let opening = journal.next_store().expect("the opening flush");
         journal.stored(opening.write);
@@ -356,10 +348,7 @@ mod tests {
         };
         journal.begin_block(start, 0).expect("room");
         let entry = journal.finish_block().expect("a no-op");
-        let hard = HardState {
-            term: Term(1),
-            vote: Some(NodeId(5)),
-        };
+        let hard = HardState { term: Term(1), vote: Some(NodeId(5)) };
         journal.put_hard_state(GroupId(1), hard);
         let checkpoint = Checkpoint {
             group: GroupId(1),
@@ -385,24 +374,12 @@ mod tests {
         let bytes = flush();
         let flush = Flush::check(&bytes).expect("as sealed");
         assert_eq!(flush.header.size as usize, bytes.len());
-        assert_eq!(
-            flush.header.end(),
-            Lsn(flush.header.lsn.0 + bytes.len() as u64)
-        );
+        assert_eq!(flush.header.end(), Lsn(flush.header.lsn.0 + bytes.len() as u64));
         assert!(flush.has_votes() && has_valid_copy(&flush.header, &bytes));
         assert!(!flush.header.copies);
         assert!(matches!(flush.items[0], (64, Item::Summary(_))));
         assert!(matches!(flush.items[1], (96, Item::Block(_))));
-        assert!(matches!(
-            flush.items[2],
-            (
-                160,
-                Item::HardState {
-                    group: GroupId(1),
-                    ..
-                }
-            )
-        ));
+        assert!(matches!(flush.items[2], (160, Item::HardState { group: GroupId(1), .. })));
         assert!(matches!(flush.items[3], (192, Item::Checkpoint(_))));
     }
 

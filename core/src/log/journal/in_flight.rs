@@ -44,10 +44,7 @@ impl InFlight {
     }
 
     pub(crate) fn limit(&mut self, count_max: usize) {
-        assert!(
-            (1..=JOURNAL_WRITES_MAX).contains(&count_max),
-            "the write limit is at least 1"
-        );
+        assert!((1..=JOURNAL_WRITES_MAX).contains(&count_max), "the write limit is at least 1");
         self.count_max = count_max;
     }
 
@@ -63,17 +60,10 @@ impl InFlight {
     /// Starts a write that ends at `end`.
     pub(crate) fn start(&mut self, end: Lsn) -> WriteId {
         assert!(self.can_start(), "the caller checked the limit");
-        assert!(
-            self.list.back().is_none_or(|last| last.end < end),
-            "writes start in LSN order"
-        );
+        assert!(self.list.back().is_none_or(|last| last.end < end), "writes start in LSN order");
         let write = WriteId(self.next_write);
         self.next_write += 1;
-        self.list.push_back(Write {
-            write,
-            end,
-            done: false,
-        });
+        self.list.push_back(Write { write, end, done: false });
         write
     }
 

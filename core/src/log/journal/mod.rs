@@ -153,9 +153,7 @@ impl Journal {
     /// Like [`Journal::open`], with buffers of this size and number. Each must hold several write batches.
     #[must_use]
     pub fn open_in(recovered: JournalRecovered, arenas: Arenas) -> Self {
-        let place = recovered
-            .opening_place()
-            .expect("recovery refuses a ring without room");
+        let place = recovered.opening_place().expect("recovery refuses a ring without room");
         let (ring, (slab_size, window_count)) = (recovered.ring, arenas.bounds());
         ring.assert_sound();
         let checkpoints = recovered.groups.values();
@@ -241,9 +239,7 @@ impl Journal {
     #[must_use]
     pub fn room(&self) -> usize {
         let Some(run) = &self.open else { return 0 };
-        let end = run
-            .limit
-            .saturating_sub(votes_size(self.votes.len() + VOTE_ROOM));
+        let end = run.limit.saturating_sub(votes_size(self.votes.len() + VOTE_ROOM));
         end.saturating_sub(self.cache.written() + VOTE_ROOM * HARD_STATE_SIZE)
     }
 
@@ -266,11 +262,7 @@ impl Journal {
     pub fn begin_block(&mut self, start: BlockStart, payload_size: usize) -> Option<Place> {
         assert!(self.block.is_none(), "the open block is finished first");
         let no_op = start.kind == BlockKind::NoOp;
-        let size = if no_op {
-            BLOCK_HEADER_SIZE
-        } else {
-            block_size(payload_size)
-        };
+        let size = if no_op { BLOCK_HEADER_SIZE } else { block_size(payload_size) };
         self.make_block_room(size, BlockOrigin::First)?;
         let in_reserve =
             start.kind.is_control(size) && !(no_op && bugs::is_on(Bug::NoOpNotRetried));
@@ -284,10 +276,7 @@ impl Journal {
         let builder = BlockBuilder::begin(self.cache.current(), start);
         let offset = builder.at() as u32;
         self.block = Some(builder);
-        self.open.as_ref().map(|run| Place {
-            lsn: run.lsn,
-            offset,
-        })
+        self.open.as_ref().map(|run| Place { lsn: run.lsn, offset })
     }
 
     /// The block under construction.
@@ -335,10 +324,7 @@ impl Journal {
         header: &AppendHeader,
         payload: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), BlockError> {
-        assert!(
-            self.append_fits(header.payload_size as usize),
-            "the caller checked the limit"
-        );
+        assert!(self.append_fits(header.payload_size as usize), "the caller checked the limit");
         let block = self.block.as_mut().expect("a block that fits is open");
         block.push(self.cache.current(), header, payload)
     }
@@ -373,10 +359,7 @@ impl Journal {
         self.make_copy_room(&block.header)?;
         let run = self.cache.current();
         let at = run.len();
-        block
-            .bytes
-            .chunks()
-            .for_each(|chunk| run.extend_from_slice(chunk));
+        block.bytes.chunks().for_each(|chunk| run.extend_from_slice(chunk));
         if let Err(error) = Block::check(&run[at..]) {
             run.truncate(at);
             return Some(Err(error));
@@ -427,19 +410,14 @@ impl Journal {
         );
         run.blocks = Some(origin);
         let is_copy = origin == BlockOrigin::Copy;
-        self.summary
-            .note_block(header.group, header.index, header.sum, is_copy);
-        run.items_sum
-            .update(&self.cache.current()[at..at + BLOCK_HEADER_SIZE]);
+        self.summary.note_block(header.group, header.index, header.sum, is_copy);
+        run.items_sum.update(&self.cache.current()[at..at + BLOCK_HEADER_SIZE]);
         run.item_count += 1;
         Entry {
             term: header.term,
             size: header.size,
             sum: header.sum,
-            place: Place {
-                lsn: run.lsn,
-                offset: at as u32,
-            },
+            place: Place { lsn: run.lsn, offset: at as u32 },
             first_offset: header.first_offset,
             record_count: header.record_count,
         }
@@ -451,14 +429,8 @@ impl Journal {
     /// step.
     pub fn put_hard_state(&mut self, group: GroupId, hard: HardState) {
         assert!(self.block.is_none(), "the open block is finished first");
-        assert!(
-            self.open.is_some() && self.fits(0, 1),
-            "the caller asked for an open run"
-        );
-        assert!(
-            self.rewrite_from.is_none(),
-            "group state is rewritten first"
-        );
+        assert!(self.open.is_some() && self.fits(0, 1), "the caller asked for an open run");
+        assert!(self.rewrite_from.is_none(), "group state is rewritten first");
         let state = self.groups.entry(group).or_default();
         // Violating either rule could elect two leaders in one term (thesis 3.4 and 3.8).
         let last = &mut state.voter.hard;
@@ -482,9 +454,7 @@ impl Journal {
     /// A group's current possible-loss flags.
     #[must_use]
     pub fn doubt(&self, group: GroupId) -> Doubt {
-        self.groups
-            .get(&group)
-            .map_or_else(Doubt::default, |state| state.voter.doubt)
+        self.groups.get(&group).map_or_else(Doubt::default, |state| state.voter.doubt)
     }
 
     /// Adds a checkpoint, in a new write batch if needed. `None` is backpressure, and nothing was
@@ -503,16 +473,12 @@ impl Journal {
         };
         let state = self.groups.entry(checkpoint.group).or_default();
         if let Some(last) = &state.checkpoint {
-            assert!(
-                checkpoint.index >= last.index,
-                "checkpoint indexes never decrease"
-            );
+            assert!(checkpoint.index >= last.index, "checkpoint indexes never decrease");
             self.checkpoints_size -= last.item.len();
         }
         self.checkpoints_size += repeated.item.len();
         state.checkpoint = Some(repeated);
-        self.checkpoints
-            .push_back((lsn, checkpoint.group, checkpoint.index));
+        self.checkpoints.push_back((lsn, checkpoint.group, checkpoint.index));
         Some(lsn)
     }
 
@@ -520,14 +486,11 @@ impl Journal {
     /// it.
     #[must_use]
     pub fn checkpoint_durable(&self, group: GroupId) -> Index {
-        self.groups
-            .get(&group)
-            .map_or(Index(0), |state| state.checkpoint_durable)
+        self.groups.get(&group).map_or(Index(0), |state| state.checkpoint_durable)
     }
 
     fn put_checkpoint_again(&mut self, group: GroupId, checkpoint: &EncodedCheckpoint) -> Lsn {
-        self.summary
-            .note_known(group, checkpoint.index, checkpoint.block_sum);
+        self.summary.note_known(group, checkpoint.index, checkpoint.block_sum);
         self.put_item(&checkpoint.item)
     }
 
@@ -610,11 +573,7 @@ impl Journal {
     #[must_use]
     pub fn block(&self, entry: &Entry) -> Option<Bytes> {
         let start = entry.place.offset as usize;
-        Some(
-            self.cache
-                .run(entry.place.lsn)?
-                .slice(start..start + entry.size as usize),
-        )
+        Some(self.cache.run(entry.place.lsn)?.slice(start..start + entry.size as usize))
     }
 
     /// The arenas allocated so far.
@@ -632,9 +591,7 @@ impl Journal {
     /// A group's latest hard state.
     #[must_use]
     pub fn hard_state(&self, group: GroupId) -> HardState {
-        self.groups
-            .get(&group)
-            .map_or_else(HardState::default, |state| state.voter.hard)
+        self.groups.get(&group).map_or_else(HardState::default, |state| state.voter.hard)
     }
 }
 

@@ -42,22 +42,10 @@ impl Ring {
 
     /// Asserts that the sizes fit together.
     pub fn assert_sound(&self) {
-        assert!(
-            self.file_size.is_power_of_two(),
-            "the file size is a power of two"
-        );
-        assert!(
-            self.file_size >= 8 * self.run_size as u64,
-            "a file holds at least eight runs"
-        );
-        assert!(
-            (3..=255).contains(&self.file_count),
-            "a ring has 3 to 255 files"
-        );
-        assert!(
-            self.run_size.is_multiple_of(SECTOR_SIZE),
-            "runs are whole sectors"
-        );
+        assert!(self.file_size.is_power_of_two(), "the file size is a power of two");
+        assert!(self.file_size >= 8 * self.run_size as u64, "a file holds at least eight runs");
+        assert!((3..=255).contains(&self.file_count), "a ring has 3 to 255 files");
+        assert!(self.run_size.is_multiple_of(SECTOR_SIZE), "runs are whole sectors");
         let run_size_min = CHECKPOINT_SIZE_MAX + 4 * SECTOR_SIZE;
         assert!(
             (run_size_min..=RUN_SIZE_MAX).contains(&self.run_size),
@@ -193,11 +181,7 @@ mod tests {
 
     #[test]
     fn an_lsn_lies_in_its_file_and_slot() {
-        let ring = Ring {
-            file_size: 1 << 20,
-            file_count: 3,
-            run_size: 64 << 10,
-        };
+        let ring = Ring { file_size: 1 << 20, file_count: 3, run_size: 64 << 10 };
         ring.assert_sound();
         Ring::STANDARD.assert_sound();
         assert_eq!(ring.locate(Lsn(0)), (0, 0));

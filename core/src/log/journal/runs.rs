@@ -42,21 +42,14 @@ impl Journal {
     }
 
     pub(super) fn begin_run(&mut self, lsn: Lsn) -> bool {
-        assert!(
-            self.open.is_none() && self.block.is_none(),
-            "one run at a time"
-        );
+        assert!(self.open.is_none() && self.block.is_none(), "one run at a time");
         assert!(self.votes.is_empty(), "votes belong to a run");
         let left = usize::try_from(self.ring.left_in_file(lsn)).unwrap_or(usize::MAX);
         let limit = left.min(self.ring.run_size);
         if !self.cache.make_room(limit, self.in_flight.durable()) {
             return false;
         }
-        let last = self
-            .head
-            .0
-            .checked_sub(1)
-            .map(|last| self.ring.file_of(Lsn(last)));
+        let last = self.head.0.checked_sub(1).map(|last| self.ring.file_of(Lsn(last)));
         let enters = last != Some(self.ring.file_of(lsn));
         if enters {
             // Recovery must be able to start at any file.
@@ -68,13 +61,7 @@ impl Journal {
         let mut items_sum = Sum::new();
         items_sum.update(&buffer[FLUSH_HEADER_SIZE..]);
         self.summary.begin(lsn);
-        self.open = Some(OpenRun {
-            lsn,
-            limit,
-            items_sum,
-            item_count: 0,
-            blocks: None,
-        });
+        self.open = Some(OpenRun { lsn, limit, items_sum, item_count: 0, blocks: None });
         true
     }
 

@@ -86,10 +86,7 @@ impl Journal {
     /// so they share three eighths of a file. The minimum for all groups takes less than that again.
     pub(crate) fn producer_allowance(&self, group: GroupId) -> usize {
         const MINIMUM: usize = 12;
-        let own = self
-            .groups
-            .get(&group)
-            .and_then(|state| state.checkpoint.as_ref());
+        let own = self.groups.get(&group).and_then(|state| state.checkpoint.as_ref());
         let others = self.checkpoints_size - own.map_or(0, |it| it.item.len());
         let free = (self.ring.file_size as usize / 8 * 3).saturating_sub(others);
         (free / EXTENDED_PRODUCER_SIZE_MAX).max(MINIMUM)
@@ -123,16 +120,10 @@ impl Journal {
         let file = self.ring.file_of(Lsn(self.head.0.saturating_sub(1)));
         let end = self.reuse.end();
         let last = self.ring.file_of(end) - 1;
-        let left = end
-            .0
-            .saturating_sub(self.head.0 + self.ring.reserve_size(SpaceClass::Blocks));
+        let left = end.0.saturating_sub(self.head.0 + self.ring.reserve_size(SpaceClass::Blocks));
         Pressure {
             files_free: u32::try_from(last.saturating_sub(file)).unwrap_or(u32::MAX),
-            size_free: if left < self.ring.run_size as u64 {
-                0
-            } else {
-                left
-            },
+            size_free: if left < self.ring.run_size as u64 { 0 } else { left },
         }
     }
 

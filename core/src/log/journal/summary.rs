@@ -125,12 +125,7 @@ impl Summary {
             }
             // The block replaces one in the same flush, and an entry can describe only one of them.
             Some(end) if index <= end.last => self.mark_incomplete(),
-            _ => self.push(End {
-                group,
-                first: index,
-                last: index,
-                sum,
-            }),
+            _ => self.push(End { group, first: index, last: index, sum }),
         }
     }
 
@@ -139,12 +134,7 @@ impl Summary {
         match self.last_of(group) {
             Some(end) if index <= end.last => {}
             Some(end) if end.first == Index(0) => (end.last, end.sum) = (index, sum),
-            _ => self.push(End {
-                group,
-                first: Index(0),
-                last: index,
-                sum,
-            }),
+            _ => self.push(End { group, first: Index(0), last: index, sum }),
         }
     }
 
@@ -182,11 +172,7 @@ impl Summary {
         header.write(bytes);
         put_u64(bytes, ITEM_HEADER_SIZE, self.lsn.0);
         put_u32(bytes, ITEM_HEADER_SIZE + 8, self.ends.len() as u32);
-        for (end, bytes) in self
-            .ends
-            .iter()
-            .zip(bytes[ENDS_AT..].as_chunks_mut::<END_SIZE>().0)
-        {
+        for (end, bytes) in self.ends.iter().zip(bytes[ENDS_AT..].as_chunks_mut::<END_SIZE>().0) {
             put_u32(bytes, 0, end.group.0);
             put_u32(bytes, 4, end.sum);
             put_u64(bytes, 8, end.first.0);
@@ -247,12 +233,7 @@ mod tests {
     const GROUP: GroupId = GroupId(3);
 
     fn end(first: u64, last: u64, sum: u32) -> End {
-        End {
-            group: GROUP,
-            first: Index(first),
-            last: Index(last),
-            sum,
-        }
+        End { group: GROUP, first: Index(first), last: Index(last), sum }
     }
 
     fn begun() -> Summary {
@@ -272,10 +253,7 @@ mod tests {
             summary.note_block(GroupId(4), Index(index), 1, true);
         }
         summary.note_known(GROUP, Index(6), 60);
-        let other = End {
-            group: GroupId(4),
-            ..end(0, 7, 1)
-        };
+        let other = End { group: GroupId(4), ..end(0, 7, 1) };
         assert_eq!(summary.ends, [end(0, 4, 40), end(5, 7, 70), other]);
         // A conflict within the flush makes the summary incomplete.
         summary.note_block(GROUP, Index(7), 71, false);

@@ -28,12 +28,8 @@ pub(crate) struct Tombstone {
 }
 
 impl Tombstone {
-    pub(crate) const FINAL: Self = Self {
-        lsn: Lsn(0),
-        index: Index(0),
-        term: Term(0),
-        next_segment: u32::MAX,
-    };
+    pub(crate) const FINAL: Self =
+        Self { lsn: Lsn(0), index: Index(0), term: Term(0), next_segment: u32::MAX };
 
     /// Whether the log itself is deleted.
     pub(crate) fn is_final(&self) -> bool {
@@ -128,12 +124,8 @@ mod tests {
 
     #[test]
     fn the_layout_is_stable_and_every_bit_is_checked() {
-        let tombstone = Tombstone {
-            lsn: Lsn(4096),
-            index: Index(9),
-            term: Term(4),
-            next_segment: 3,
-        };
+        let tombstone =
+            Tombstone { lsn: Lsn(4096), index: Index(9), term: Term(4), next_segment: 3 };
         let golden = [48, 0x0001_0006, 0xbc83_b502, 7, 4096, 0, 9, 0, 4, 0, 3, 0]
             .map(u32::to_le_bytes)
             .concat();

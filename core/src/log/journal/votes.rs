@@ -41,28 +41,17 @@ pub(crate) struct VoteCopy {
 
 /// Size of the backup copy of `count` hard states.
 pub(crate) const fn votes_size(count: usize) -> usize {
-    if count == 0 {
-        0
-    } else {
-        round_up(VOTES_AT + count * VOTE_SIZE, SECTOR_SIZE)
-    }
+    if count == 0 { 0 } else { round_up(VOTES_AT + count * VOTE_SIZE, SECTOR_SIZE) }
 }
 
 /// Appends the backup copy to a flush whose header is final.
 pub(crate) fn write_votes(run: &mut BytesMut, header: &FlushHeader, votes: &[VoteCopy]) {
-    assert!(
-        run.len().is_multiple_of(SECTOR_SIZE),
-        "votes have sectors of their own"
-    );
+    assert!(run.len().is_multiple_of(SECTOR_SIZE), "votes have sectors of their own");
     if votes.is_empty() {
         return;
     }
     let start = run.len();
-    assert_eq!(
-        start + votes_size(votes.len()),
-        header.size as usize,
-        "counted in the size"
-    );
+    assert_eq!(start + votes_size(votes.len()), header.size as usize, "counted in the size");
     run.put_u32_le(MAGIC);
     run.put_u32_le(0);
     run.put_u64_le(header.life);
@@ -116,9 +105,7 @@ impl<'a> Votes<'a> {
 
     /// Each hard state as an item, with its offset in the flush.
     pub(crate) fn votes(&self) -> impl Iterator<Item = (usize, &'a [u8])> + use<'a> {
-        self.votes
-            .chunks_exact(VOTE_SIZE)
-            .map(|vote| (u32_at(vote, 0) as usize, &vote[16..]))
+        self.votes.chunks_exact(VOTE_SIZE).map(|vote| (u32_at(vote, 0) as usize, &vote[16..]))
     }
 }
 
@@ -159,9 +146,7 @@ pub(crate) fn patch_flush(
                 .copy_from_slice(&summary);
         }
         for (offset, item) in votes.votes() {
-            patched
-                .get_mut(offset..offset + HARD_STATE_SIZE)?
-                .copy_from_slice(item);
+            patched.get_mut(offset..offset + HARD_STATE_SIZE)?.copy_from_slice(item);
         }
         return Some(patched);
     }

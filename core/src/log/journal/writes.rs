@@ -51,16 +51,9 @@ impl Journal {
         self.in_flight.stored(write);
         let durable = self.in_flight.durable();
         self.reuse.settle(durable);
-        while self
-            .checkpoints
-            .front()
-            .is_some_and(|(lsn, _, _)| *lsn < durable)
-        {
+        while self.checkpoints.front().is_some_and(|(lsn, _, _)| *lsn < durable) {
             let (_, group, index) = self.checkpoints.pop_front().expect("checked above");
-            let state = self
-                .groups
-                .get_mut(&group)
-                .expect("the group has a checkpoint");
+            let state = self.groups.get_mut(&group).expect("the group has a checkpoint");
             state.checkpoint_durable = state.checkpoint_durable.max(index);
         }
         durable
@@ -86,11 +79,7 @@ impl Journal {
         PersistRecord {
             durable_through,
             life: self.life,
-            last: if durable_through == self.head {
-                self.last.clone()
-            } else {
-                Summary::default()
-            },
+            last: if durable_through == self.head { self.last.clone() } else { Summary::default() },
         }
     }
 

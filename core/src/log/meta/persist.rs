@@ -28,11 +28,8 @@ const DURABLE_THROUGH_AT: usize = LIFE_AT + 8;
 const SUMMARY_AT: usize = DURABLE_THROUGH_AT + 8;
 const _: () = assert!(SUMMARY_AT + SUMMARY_SIZE_MAX <= SECTOR_SIZE);
 
-const KIND: SectorKind = SectorKind {
-    magic: u32::from_le_bytes(*b"RWPR"),
-    version: 1,
-    end_at: SECTOR_SIZE,
-};
+const KIND: SectorKind =
+    SectorKind { magic: u32::from_le_bytes(*b"RWPR"), version: 1, end_at: SECTOR_SIZE };
 
 /// The contents of one sector.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -126,11 +123,8 @@ mod tests {
     #[test]
     fn out_of_range_values_are_rejected() {
         for through in [1, SECTOR_SIZE as u64 + 512, u64::MAX] {
-            let record = PersistRecord {
-                durable_through: Lsn(through),
-                life: 1,
-                last: Summary::default(),
-            };
+            let record =
+                PersistRecord { durable_through: Lsn(through), life: 1, last: Summary::default() };
             assert_eq!(PersistRecord::check(&record.encode(TAG), TAG), None);
         }
     }

@@ -50,11 +50,8 @@ const MORE_STOPPED_AT: usize = BEGINNINGS_AT + START_COUNT_MAX * 8;
 const ACCESS_REVISION_AT: usize = MORE_STOPPED_AT + GROUP_COUNT_MAX / 8 - STOPPED_SIZE;
 const END_AT: usize = ACCESS_REVISION_AT + 8;
 
-const KIND: SectorKind = SectorKind {
-    magic: u32::from_le_bytes(*b"RWPN"),
-    version: 1,
-    end_at: END_AT,
-};
+const KIND: SectorKind =
+    SectorKind { magic: u32::from_le_bytes(*b"RWPN"), version: 1, end_at: END_AT };
 
 /// One start of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -109,10 +106,7 @@ impl Pins {
     pub fn encode(&self, node_tag: u32) -> [u8; SECTOR_SIZE] {
         assert!(self.starts.len() <= START_COUNT_MAX && self.pins.len() <= VOTER_COUNT_MAX);
         let mut bytes = [0; SECTOR_SIZE];
-        assert!(
-            self.beginnings.len() == self.starts.len(),
-            "each start has a first LSN"
-        );
+        assert!(self.beginnings.len() == self.starts.len(), "each start has a first LSN");
         put_u64(&mut bytes, SEQUENCE_AT, self.sequence);
         put_u32(&mut bytes, START_COUNT_AT, self.starts.len() as u32);
         put_u32(&mut bytes, PIN_COUNT_AT, self.pins.len() as u32);
@@ -126,10 +120,7 @@ impl Pins {
             put_pin(&mut bytes, PINS_AT + position * PIN_SIZE, pin);
         }
         for position in &self.stopped {
-            assert!(
-                *position < GROUP_COUNT_MAX,
-                "the log's position is within the bitmap"
-            );
+            assert!(*position < GROUP_COUNT_MAX, "the log's position is within the bitmap");
             bytes[stopped_at(*position)] |= 1 << (position % 8);
         }
         KIND.seal(&mut bytes, node_tag);
@@ -170,10 +161,7 @@ impl Pins {
 
     fn check(bytes: &[u8], node_tag: u32) -> Option<Self> {
         let (start_count, pin_count) = match KIND.is_valid(bytes, node_tag) {
-            true => (
-                u32_at(bytes, START_COUNT_AT) as usize,
-                u32_at(bytes, PIN_COUNT_AT) as usize,
-            ),
+            true => (u32_at(bytes, START_COUNT_AT) as usize, u32_at(bytes, PIN_COUNT_AT) as usize),
             false => return None,
         };
         if start_count > START_COUNT_MAX || pin_count > VOTER_COUNT_MAX {
@@ -230,10 +218,7 @@ fn put_start(bytes: &mut [u8], at: usize, start: &Start) {
 }
 
 fn start_at(bytes: &[u8], at: usize) -> Start {
-    Start {
-        life: u64_at(bytes, at),
-        number: u64_at(bytes, at + 8),
-    }
+    Start { life: u64_at(bytes, at), number: u64_at(bytes, at + 8) }
 }
 
 const _: () = assert!(PINS_AT == 1056 && STOPPED_AT == 1280 && MORE_STOPPED_AT == 1920);
@@ -246,10 +231,7 @@ mod tests {
     const TAG: u32 = 77;
 
     fn pins(sequence: u64) -> Pins {
-        let start = |life| Start {
-            life,
-            number: life * 1_000 + 7,
-        };
+        let start = |life| Start { life, number: life * 1_000 + 7 };
         let pin = |node| Pin {
             node: NodeId(node),
             incarnation: Incarnation(node + 100),
@@ -276,15 +258,8 @@ mod tests {
         for at in 0..SECTOR_SIZE {
             let mut damaged = new;
             damaged[at] ^= 1 << (at % 8);
-            assert_eq!(
-                Pins::newest(&file(&damaged, &old), TAG),
-                Ok((pins(8), 1)),
-                "byte {at}"
-            );
-            assert_eq!(
-                Pins::newest(&file(&damaged, &damaged), TAG),
-                Err(PinsDamaged)
-            );
+            assert_eq!(Pins::newest(&file(&damaged, &old), TAG), Ok((pins(8), 1)), "byte {at}");
+            assert_eq!(Pins::newest(&file(&damaged, &damaged), TAG), Err(PinsDamaged));
         }
     }
 
@@ -293,23 +268,11 @@ mod tests {
         let zeros = [0; SECTOR_SIZE];
         let valid = pins(1).encode(TAG);
         assert_eq!(Pins::newest(&[], TAG), Ok((Pins::default(), 1)));
-        assert_eq!(
-            Pins::newest(&file(&zeros, &zeros), TAG),
-            Ok((Pins::default(), 1))
-        );
+        assert_eq!(Pins::newest(&file(&zeros, &zeros), TAG), Ok((Pins::default(), 1)));
         let mut torn = valid;
         torn[512..].fill(0);
-        assert_eq!(
-            Pins::newest(&file(&torn, &zeros), TAG),
-            Ok((Pins::default(), 1))
-        );
-        assert_eq!(
-            Pins::newest(&file(&valid, &valid), TAG + 1),
-            Err(PinsDamaged)
-        );
-        assert_eq!(
-            Pins::newest(&file(&valid, &zeros)[..SECTOR_SIZE + 9], TAG),
-            Ok((pins(1), 0))
-        );
+        assert_eq!(Pins::newest(&file(&torn, &zeros), TAG), Ok((Pins::default(), 1)));
+        assert_eq!(Pins::newest(&file(&valid, &valid), TAG + 1), Err(PinsDamaged));
+        assert_eq!(Pins::newest(&file(&valid, &zeros)[..SECTOR_SIZE + 9], TAG), Ok((pins(1), 0)));
     }
 }

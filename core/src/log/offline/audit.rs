@@ -162,11 +162,7 @@ impl Audit {
                     && footer.node_tag == self.node_tag
                     && footer.group == self.group
                     && footer.segment == number;
-                if is_ours {
-                    self.take_footer(&footer)
-                } else {
-                    Some(SegmentError::Reserved)
-                }
+                if is_ours { self.take_footer(&footer) } else { Some(SegmentError::Reserved) }
             }
             Some(What::Footer(Err(error))) => Some(error),
             _ => Some(SegmentError::Magic),
@@ -250,11 +246,8 @@ impl Audit {
         let follows = before.index == last.index && (!self.is_seen || before.sum == last.sum);
         if !follows && self.open.is_none() {
             let (number, position) = self.end;
-            let kind = if before.index > last.index {
-                FaultKind::Missing
-            } else {
-                FaultKind::Unchained
-            };
+            let kind =
+                if before.index > last.index { FaultKind::Missing } else { FaultKind::Unchained };
             self.open = Some((number, position, 0, kind));
             self.segment_sum = None;
         }
@@ -290,9 +283,7 @@ impl Audit {
             sum: header.previous_sum,
             next_offset: header.first_offset,
         };
-        if self
-            .last
-            .is_some_and(|last| before.index == last.index && before.sum != last.sum)
+        if self.last.is_some_and(|last| before.index == last.index && before.sum != last.sum)
             && self.is_seen
             && self.open.is_none()
         {

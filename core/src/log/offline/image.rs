@@ -75,11 +75,7 @@ impl LogImage {
         let mut producers = Producers::new(<_>::default(), last.index);
         producers.extend(PRODUCER_COUNT_MAX / log_count.max(1));
         Self {
-            header: SegmentHeader {
-                segment: skipped,
-                previous_size: 0,
-                ..header
-            },
+            header: SegmentHeader { segment: skipped, previous_size: 0, ..header },
             footer: None,
             segment_size_max,
             first_segment: skipped,
@@ -118,10 +114,7 @@ impl LogImage {
             return;
         };
         // All blocks are committed, so their terms do not matter.
-        let entry = Entry {
-            term: Term(1),
-            ..entry_of(block.header())
-        };
+        let entry = Entry { term: Term(1), ..entry_of(block.header()) };
         if entry.record_count > 0
             && block.stub().is_none()
             && writer.is_due(CATCH_UP_SIZE, entry.term, entry.first_offset.0)

@@ -35,12 +35,7 @@ enum Start {
 impl<'r> JournalPieces<'r> {
     /// Reads a file of `size` bytes. Without a `node_tag`, uses that of the first flush found.
     pub fn new(ring: Ring, size: u64, node_tag: Option<u32>, read: Box<Read<'r>>) -> Self {
-        Self {
-            ring,
-            window: Window::new(size, read),
-            position: 0,
-            node_tag,
-        }
+        Self { ring, window: Window::new(size, read), position: 0, node_tag }
     }
 
     fn classify(&mut self, position: u64) -> Start {
@@ -91,11 +86,7 @@ impl<'r> JournalPieces<'r> {
     fn piece(&mut self, size: u64, what: What) -> Piece {
         let position = self.position;
         self.position = self.window.end_of(position, size);
-        Piece {
-            position,
-            size,
-            what,
-        }
+        Piece { position, size, what }
     }
 }
 
@@ -114,10 +105,7 @@ impl Iterator for JournalPieces<'_> {
 }
 
 fn is_same(one: &What, other: &What) -> bool {
-    matches!(
-        (one, other),
-        (What::Zeros, What::Zeros) | (What::Unknown, What::Unknown)
-    )
+    matches!((one, other), (What::Zeros, What::Zeros) | (What::Unknown, What::Unknown))
 }
 
 fn flush_piece(header: FlushHeader, bytes: &Bytes) -> FlushPiece {
@@ -147,16 +135,9 @@ fn items(header: &FlushHeader, bytes: &Bytes) -> Vec<ItemPiece> {
                 (Err((error, claimed.map(|claimed| claimed.group))), size)
             }
         };
-        assert!(
-            size >= ITEM_HEADER_SIZE || size == rest.len(),
-            "each piece advances the position"
-        );
+        assert!(size >= ITEM_HEADER_SIZE || size == rest.len(), "each piece advances the position");
         let size = size.next_multiple_of(ITEM_ALIGN).min(rest.len());
-        items.push(ItemPiece {
-            offset: at as u32,
-            bytes: rest.slice(..size),
-            item,
-        });
+        items.push(ItemPiece { offset: at as u32, bytes: rest.slice(..size), item });
         at += size;
     }
     items
@@ -165,11 +146,9 @@ fn items(header: &FlushHeader, bytes: &Bytes) -> Vec<ItemPiece> {
 fn seen(item: &Item<'_>) -> ItemSeen {
     match item {
         Item::Block(block) => ItemSeen::Block(*block.header()),
-        Item::HardState { group, voter } => ItemSeen::HardState {
-            group: *group,
-            hard: voter.hard,
-            doubt: voter.doubt,
-        },
+        Item::HardState { group, voter } => {
+            ItemSeen::HardState { group: *group, hard: voter.hard, doubt: voter.doubt }
+        }
         Item::Checkpoint(checkpoint) => ItemSeen::Checkpoint(checkpoint.clone()),
         Item::Tombstone(group, tombstone) => ItemSeen::Checkpoint(Checkpoint {
             group: *group,
@@ -190,11 +169,7 @@ fn seen(item: &Item<'_>) -> ItemSeen {
         }
         Item::Summary(summary) => ItemSeen::Summary {
             lsn: summary.lsn,
-            ends: summary
-                .ends
-                .iter()
-                .map(|end| (end.group, end.last))
-                .collect(),
+            ends: summary.ends.iter().map(|end| (end.group, end.last)).collect(),
         },
     }
 }

@@ -157,8 +157,7 @@ impl Rebuild {
         }
         self.given_count += given.len() as u64;
         let given = given.into_iter();
-        self.found
-            .extend(given.map(|(header, bytes)| (header.index, bytes)));
+        self.found.extend(given.map(|(header, bytes)| (header.index, bytes)));
         Ok(())
     }
 
@@ -278,9 +277,7 @@ impl Rebuild {
 
 /// The header of a block that was checked when it was found.
 fn header_of(bytes: &[u8]) -> BlockHeader {
-    *Block::check(bytes)
-        .expect("the block was validated")
-        .header()
+    *Block::check(bytes).expect("the block was validated").header()
 }
 
 pub(super) fn base_of(header: &BlockHeader) -> Base {

@@ -109,11 +109,7 @@ impl<'r> SegmentPieces<'r> {
 
     /// A piece, clamped to the end of the file.
     fn sized(&self, position: u64, size: u64, what: What) -> Piece {
-        Piece {
-            position,
-            size: size.min(self.window.size().saturating_sub(position)),
-            what,
-        }
+        Piece { position, size: size.min(self.window.size().saturating_sub(position)), what }
     }
 
     /// The footer at `position`, if its magic is there.
@@ -176,11 +172,7 @@ impl<'r> SegmentPieces<'r> {
             self.group = Some(header.group);
             self.last = self.last.max(header.index);
         }
-        let block = BlockPiece {
-            header,
-            bytes,
-            error,
-        };
+        let block = BlockPiece { header, bytes, error };
         self.piece(position, size, What::Block(block))
     }
 
@@ -223,29 +215,17 @@ impl<'r> SegmentPieces<'r> {
         let (end, solid) = (end.min(self.window.size()), solid.min(self.window.size()));
         if solid < end {
             let position = solid;
-            let zeros = Piece {
-                position,
-                size: end - solid,
-                what: What::Zeros,
-            };
+            let zeros = Piece { position, size: end - solid, what: What::Zeros };
             self.ahead.push_back(zeros);
         }
-        let piece = Piece {
-            position: begin,
-            size: solid - begin,
-            what: What::Unknown,
-        };
+        let piece = Piece { position: begin, size: solid - begin, what: What::Unknown };
         self.position = end;
         piece
     }
 
     fn piece(&mut self, position: u64, size: u64, what: What) -> Piece {
         self.position = self.window.end_of(position, size);
-        Piece {
-            position,
-            size,
-            what,
-        }
+        Piece { position, size, what }
     }
 }
 

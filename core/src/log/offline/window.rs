@@ -18,12 +18,7 @@ pub(super) struct Window<'r> {
 
 impl<'r> Window<'r> {
     pub(super) fn new(size: u64, read: Box<Read<'r>>) -> Self {
-        Self {
-            read,
-            size,
-            start: 0,
-            bytes: Bytes::new(),
-        }
+        Self { read, size, start: 0, bytes: Bytes::new() }
     }
 
     /// Bytes of the file.

@@ -46,18 +46,13 @@ impl<'d, 'r> Disk<'d, 'r> {
         position: u64,
         size: usize,
     ) -> Result<Bytes, RecoveryError> {
-        assert!(
-            position + size as u64 <= self.ring.file_size,
-            "within the file"
-        );
+        assert!(position + size as u64 <= self.ring.file_size, "within the file");
         let is_cached = self.slot == slot
             && position >= self.start
             && position + size as u64 <= self.start + self.bytes.len() as u64;
         if !is_cached {
             let left = self.ring.file_size - position;
-            let wanted = usize::try_from(left)
-                .unwrap_or(usize::MAX)
-                .min(READ_SIZE.max(size));
+            let wanted = usize::try_from(left).unwrap_or(usize::MAX).min(READ_SIZE.max(size));
             let bytes = match (self.read)(slot, position, wanted) {
                 Ok(bytes) => bytes,
                 Err(_) => self.sectors(slot, position, wanted),
@@ -90,11 +85,7 @@ impl<'d, 'r> Disk<'d, 'r> {
     /// The error for the first unreadable sector.
     pub(super) fn error(&self) -> Option<RecoveryError> {
         let (slot, position) = *self.unreadable.first()?;
-        self.fault.map(|fault| RecoveryError::Unreadable {
-            slot,
-            position,
-            fault,
-        })
+        self.fault.map(|fault| RecoveryError::Unreadable { slot, position, fault })
     }
 
     /// Whether an entire file is unreadable, which indicates a fault other than bad sectors.

@@ -98,11 +98,7 @@ pub enum RecoveryError {
 impl fmt::Display for RecoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable {
-                slot,
-                position,
-                fault,
-            } => {
+            Self::Unreadable { slot, position, fault } => {
                 write!(
                     f,
                     "journal file {slot} cannot be read at byte {position}: errno {}",
@@ -110,28 +106,16 @@ impl fmt::Display for RecoveryError {
                 )
             }
             Self::Short { slot, position } => {
-                write!(
-                    f,
-                    "journal file {slot} is truncated: short read at byte {position}"
-                )
+                write!(f, "journal file {slot} is truncated: short read at byte {position}")
             }
             Self::Damaged { slot, position } => {
-                write!(
-                    f,
-                    "journal file {slot} is damaged at byte {position}: synced data is lost"
-                )
+                write!(f, "journal file {slot} is damaged at byte {position}: synced data is lost")
             }
             Self::Foreign { slot, node_tag } => {
-                write!(
-                    f,
-                    "journal file {slot} belongs to another node (tag {node_tag:#010x})"
-                )
+                write!(f, "journal file {slot} belongs to another node (tag {node_tag:#010x})")
             }
             Self::Contradiction { group, index } => {
-                write!(
-                    f,
-                    "the journal is inconsistent at group {group}, block {index}"
-                )
+                write!(f, "the journal is inconsistent at group {group}, block {index}")
             }
             Self::Full => f.write_str("the journal is full and cannot be opened"),
         }

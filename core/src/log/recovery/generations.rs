@@ -46,10 +46,8 @@ impl Generations {
                 by_generation.insert(opening.life, (*opening, lost_ranges));
             }
         }
-        let mut generations = Self {
-            recorded: (recorded.life, recorded.durable_through),
-            ..Self::default()
-        };
+        let mut generations =
+            Self { recorded: (recorded.life, recorded.durable_through), ..Self::default() };
         for (life, (opening, lost_ranges)) in by_generation.into_iter().rev() {
             // Skip a generation that a later one did not see.
             let is_lost =
@@ -61,10 +59,7 @@ impl Generations {
             generations.openings.insert(life, opening.sequence);
             for lost_range in lost_ranges {
                 if lost_range.from < lost_range.to && lost_range.to <= opening.lsn {
-                    generations
-                        .lost_ranges
-                        .entry(lost_range.from)
-                        .or_insert(lost_range);
+                    generations.lost_ranges.entry(lost_range.from).or_insert(lost_range);
                 }
             }
         }

@@ -40,20 +40,14 @@ pub(crate) struct LostRange {
 impl LostRange {
     /// Whether an earlier generation listed this loss, possibly using a summary that is now gone.
     pub(crate) fn is_listed_in(&self, listed: &[Self]) -> bool {
-        let with_summary = Self {
-            has_summary: true,
-            ..*self
-        };
+        let with_summary = Self { has_summary: true, ..*self };
         listed.contains(self) || listed.contains(&with_summary)
     }
 }
 
 /// Encodes the item.
 pub(crate) fn encode(lost_ranges: &[LostRange]) -> Vec<u8> {
-    assert!(
-        lost_ranges.len() <= LOST_RANGE_COUNT_MAX,
-        "the caller limits the number of ranges"
-    );
+    assert!(lost_ranges.len() <= LOST_RANGE_COUNT_MAX, "the caller limits the number of ranges");
     let size = round_up(RANGES_AT + lost_ranges.len() * RANGE_SIZE, ITEM_ALIGN);
     let mut out = BytesMut::with_capacity(size);
     out.put_bytes(0, ITEM_HEADER_SIZE);
@@ -103,9 +97,7 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Vec<LostRange>, ItemError> {
         return Err(ItemError::Contradiction);
     }
     let lost_ranges = bytes[RANGES_AT..end].chunks_exact(RANGE_SIZE);
-    let is_in_range = lost_ranges
-        .clone()
-        .all(|lost_range| u32_at(lost_range, 20) <= 1);
+    let is_in_range = lost_ranges.clone().all(|lost_range| u32_at(lost_range, 20) <= 1);
     if !is_in_range || !is_zero(ITEM_HEADER_SIZE + 4) || !all_zero(&bytes[end..]) {
         return Err(ItemError::Contradiction);
     }

@@ -142,20 +142,11 @@ pub fn recover_recorded(
     let (mut has_gone_back, mut may_lose_start) = (false, false);
     let mut needed = start;
     loop {
-        let mut walk = Walk::new(
-            *identity,
-            start,
-            may_lose_start,
-            recorded,
-            &scan,
-            &generations,
-        );
+        let mut walk = Walk::new(*identity, start, may_lose_start, recorded, &scan, &generations);
         walk.needed = needed;
         match walk.run(&mut disk)? {
             Stop::Skip { at, needed_file } => {
-                findings.push(Finding::Skipped {
-                    file: identity.ring.file_of(at),
-                });
+                findings.push(Finding::Skipped { file: identity.ring.file_of(at) });
                 // Skips only move forward, so the loop terminates.
                 assert!(needed_file > start, "skips move forward");
                 (start, needed) = (needed_file, needed_file);
@@ -228,10 +219,7 @@ fn first_file(
             continue;
         };
         if header.node_tag != identity.node_tag {
-            return Err(RecoveryError::Foreign {
-                slot,
-                node_tag: header.node_tag,
-            });
+            return Err(RecoveryError::Foreign { slot, node_tag: header.node_tag });
         }
         let is_later = latest.is_none_or(|latest| latest.lsn < header.lsn);
         if ring.locate(header.lsn) == (slot, 0) && is_later && !generations.is_stale(&header) {
@@ -240,8 +228,6 @@ fn first_file(
     }
     let Some(latest) = latest else { return Ok(0) };
     let needed = needed_file(ring, &latest);
-    let opening = generations
-        .latest
-        .filter(|opening| opening.lsn > latest.lsn);
+    let opening = generations.latest.filter(|opening| opening.lsn > latest.lsn);
     Ok(opening.map_or(needed, |opening| needed.min(needed_file(ring, &opening))))
 }

@@ -58,12 +58,7 @@ impl StoredBlock {
         };
         let appends = block.appends().filter(|append| append.is_sequenced());
         let note = |append: crate::log::block::Append<'_>| {
-            LoggedAppend::new(
-                header.index,
-                header.term,
-                &append.header,
-                append.first_offset,
-            )
+            LoggedAppend::new(header.index, header.term, &append.header, append.first_offset)
         };
         Self {
             entry,
@@ -109,17 +104,12 @@ pub struct Pieces {
 impl Pieces {
     /// Adds the next block in write order. Returns false on a mismatch, which implies a loss.
     pub(in crate::log) fn put(&mut self, block: &Block<'_>, place: Place, is_copy: bool) -> bool {
-        self.insert(
-            block.header().index,
-            StoredBlock::new(block, place),
-            is_copy,
-        )
+        self.insert(block.header().index, StoredBlock::new(block, place), is_copy)
     }
 
     /// Keeps an unverified block as a candidate for filling a hole.
     pub(in crate::log) fn put_unverified(&mut self, block: &Block<'_>, place: Place) {
-        self.unverified
-            .push((block.header().index, StoredBlock::new(block, place)));
+        self.unverified.push((block.header().index, StoredBlock::new(block, place)));
     }
 
     fn insert(&mut self, index: Index, stored: StoredBlock, is_copy: bool) -> bool {
@@ -251,11 +241,7 @@ impl Pieces {
         let end = self.end.map(|(index, sum)| (index, sum, index));
         for (before, sum, index) in links.chain(end) {
             if before > last {
-                holes.push(Hole {
-                    first: last.next(),
-                    last: before,
-                    sum,
-                });
+                holes.push(Hole { first: last.next(), last: before, sum });
             }
             last = index;
         }
@@ -338,8 +324,7 @@ impl Pieces {
         let last = self.list.last_key_value();
         let end = last.map(|(index, stored)| (*index, stored.entry.sum));
         self.list.retain(|_, stored| stored.entry.place.lsn >= lsn);
-        self.unverified
-            .retain(|(_, stored)| stored.entry.place.lsn >= lsn);
+        self.unverified.retain(|(_, stored)| stored.entry.place.lsn >= lsn);
         let is_left = |(index, _): &(Index, u32)| !self.list.contains_key(index);
         self.end = self.end.or(end.filter(is_left));
     }
@@ -369,11 +354,7 @@ impl Pieces {
             }
             tail.push_recovered(stored.entry);
             commit = commit.max(stored.commit);
-            for note in stored
-                .notes
-                .iter()
-                .filter(|_| !bugs::is_on(Bug::ProducersNotReplayed))
-            {
+            for note in stored.notes.iter().filter(|_| !bugs::is_on(Bug::ProducersNotReplayed)) {
                 producers.push(*note);
             }
             if let Some(change) = &stored.change {
@@ -385,11 +366,6 @@ impl Pieces {
         }
         producers.commit_through(commit);
         trims.commit_through(commit);
-        Ok(Prefix {
-            tail,
-            commit,
-            producers,
-            trims,
-        })
+        Ok(Prefix { tail, commit, producers, trims })
     }
 }

@@ -39,18 +39,10 @@ impl EncodedCheckpoint {
     /// Clears `restores`, which would discard the blocks written since the original.
     pub(in crate::log) fn of(checkpoint: &Checkpoint) -> Self {
         let item = match checkpoint.restores {
-            true => Checkpoint {
-                restores: false,
-                ..checkpoint.clone()
-            }
-            .encode(),
+            true => Checkpoint { restores: false, ..checkpoint.clone() }.encode(),
             false => checkpoint.encode(),
         };
-        Self {
-            index: checkpoint.index,
-            block_sum: checkpoint.block_sum,
-            item,
-        }
+        Self { index: checkpoint.index, block_sum: checkpoint.block_sum, item }
     }
 }
 

@@ -152,10 +152,7 @@ impl Replay {
             Item::Block(block) => {
                 let header = block.header();
                 let group = self.groups.entry(header.group).or_default();
-                let place = Place {
-                    lsn: flush.lsn,
-                    offset,
-                };
+                let place = Place { lsn: flush.lsn, offset };
                 if !flush.copies {
                     group.note_written(header.index);
                 }
@@ -216,10 +213,7 @@ impl Replay {
         self.has_gap = true;
         let earlier = earlier.filter(|lost_range| lost_range.taken != salvaged.items.len() as u32);
         for (offset, item) in &salvaged.items {
-            let place = Place {
-                lsn: flush.lsn,
-                offset: *offset,
-            };
+            let place = Place { lsn: flush.lsn, offset: *offset };
             match item {
                 Salvaged::Whole(item) if earlier.is_some() && !matches!(item, Item::Block(_)) => {}
                 Salvaged::Whole(item) => {
@@ -265,12 +259,7 @@ impl Replay {
     pub(crate) fn lose(&mut self, from: Lsn, to: Lsn) {
         self.has_gap = true;
         self.losses.push(Loss {
-            lost_range: LostRange {
-                from,
-                to,
-                taken: 0,
-                has_summary: false,
-            },
+            lost_range: LostRange { from, to, taken: 0, has_summary: false },
             blocks: true,
             votes: true,
             is_handled: false,
@@ -362,12 +351,7 @@ impl Replay {
 
 /// The flags for the new losses that `proven` does not rule out.
 fn loss_flags(losses: &[Loss], proven: Proven) -> Doubt {
-    let new = || {
-        losses
-            .iter()
-            .enumerate()
-            .filter(|(_, loss)| !loss.is_handled)
-    };
+    let new = || losses.iter().enumerate().filter(|(_, loss)| !loss.is_handled);
     let is_open = |at: usize, loss: &Loss| at >= proven.blocks || loss.is_unprovable;
     let has_votes = |(at, loss): (usize, &Loss)| loss.votes && at >= proven.votes;
     Doubt {
@@ -379,9 +363,7 @@ fn loss_flags(losses: &[Loss], proven: Proven) -> Doubt {
 
 impl GroupReplay {
     fn base_index(&self) -> Index {
-        self.checkpoint
-            .as_ref()
-            .map_or(Index(0), |checkpoint| checkpoint.index)
+        self.checkpoint.as_ref().map_or(Index(0), |checkpoint| checkpoint.index)
     }
 
     /// Notes whether a new block at `index` truncates a recorded hole.
@@ -395,17 +377,8 @@ impl GroupReplay {
 
     fn finish(mut self, losses: &[Loss]) -> Result<GroupRecovered, Index> {
         self.pieces.resolve_unverified();
-        let Prefix {
-            tail,
-            commit,
-            producers,
-            trims,
-        } = self.pieces.prefix()?;
-        let VoterState {
-            mut hard,
-            doubt: stored,
-            ends_in_hole,
-        } = self.voter;
+        let Prefix { tail, commit, producers, trims } = self.pieces.prefix()?;
+        let VoterState { mut hard, doubt: stored, ends_in_hole } = self.voter;
         let is_whole = self.pieces.holes().is_empty();
         let new = loss_flags(losses, self.proven);
         // Holes vanished with no record of a repair. A leader may have truncated them and all later
@@ -419,10 +392,7 @@ impl GroupReplay {
         };
         if hard.term < tail.last_term() && doubt.vote {
             // A term is journaled before its blocks, so that hard state was lost.
-            hard = HardState {
-                term: tail.last_term(),
-                vote: None,
-            };
+            hard = HardState { term: tail.last_term(), vote: None };
         }
         Ok(GroupRecovered {
             hard,

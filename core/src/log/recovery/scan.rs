@@ -27,11 +27,7 @@ pub(crate) struct Evidence {
 
 impl Scan {
     pub(crate) fn new(ring: Ring) -> Self {
-        Self {
-            ring,
-            headers: BTreeMap::new(),
-            life: 0,
-        }
+        Self { ring, headers: BTreeMap::new(), life: 0 }
     }
 
     pub(crate) fn push(&mut self, header: FlushHeader) {
@@ -65,11 +61,7 @@ impl Scan {
     }
 
     pub(crate) fn evidence(&self, at: Lsn) -> Evidence {
-        let mut evidence = Evidence {
-            durable_through: Lsn(0),
-            needed_file: 0,
-            has_header: false,
-        };
+        let mut evidence = Evidence { durable_through: Lsn(0), needed_file: 0, has_header: false };
         for header in self.headers.range(at..).map(|(_, header)| header) {
             evidence.has_header = true;
             evidence.durable_through = evidence.durable_through.max(all_durable_below(header));
@@ -86,10 +78,7 @@ impl Scan {
         let is_later = |header: &&FlushHeader| {
             last.is_none_or(|last| (header.life, header.sequence) > (last.life, last.sequence))
         };
-        self.headers
-            .range(at..)
-            .map(|(_, header)| header)
-            .find(is_later)
+        self.headers.range(at..).map(|(_, header)| header).find(is_later)
     }
 }
 
@@ -104,6 +93,5 @@ fn all_durable_below(header: &FlushHeader) -> Lsn {
 
 /// The first file needed when this flush was sealed.
 pub(crate) fn needed_file(ring: &Ring, header: &FlushHeader) -> u64 {
-    ring.file_of(header.lsn)
-        .saturating_sub(u64::from(header.files_kept))
+    ring.file_of(header.lsn).saturating_sub(u64::from(header.files_kept))
 }

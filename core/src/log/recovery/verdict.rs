@@ -65,66 +65,23 @@ const NO: Option<bool> = Some(false);
 const ANY: Option<bool> = None;
 
 const TABLE: [Row; 12] = [
-    Row {
-        observed: [YES, YES, YES, ANY, ANY, ANY],
-        verdict: Verdict::Accept,
-    },
-    Row {
-        observed: [YES, YES, NO, YES, ANY, ANY],
-        verdict: Verdict::Skip,
-    },
-    Row {
-        observed: [YES, YES, NO, NO, YES, ANY],
-        verdict: Verdict::Salvage,
-    },
-    Row {
-        observed: [YES, YES, NO, NO, NO, ANY],
-        verdict: Verdict::End,
-    },
-    Row {
-        observed: [YES, NO, ANY, YES, ANY, ANY],
-        verdict: Verdict::Skip,
-    },
-    Row {
-        observed: [YES, NO, ANY, NO, YES, YES],
-        verdict: Verdict::Gap,
-    },
-    Row {
-        observed: [YES, NO, ANY, NO, YES, NO],
-        verdict: Verdict::Unsure,
-    },
-    Row {
-        observed: [YES, NO, ANY, NO, NO, ANY],
-        verdict: Verdict::End,
-    },
-    Row {
-        observed: [NO, ANY, ANY, YES, ANY, ANY],
-        verdict: Verdict::Skip,
-    },
-    Row {
-        observed: [NO, ANY, ANY, NO, YES, YES],
-        verdict: Verdict::Gap,
-    },
-    Row {
-        observed: [NO, ANY, ANY, NO, YES, NO],
-        verdict: Verdict::Unsure,
-    },
-    Row {
-        observed: [NO, ANY, ANY, NO, NO, ANY],
-        verdict: Verdict::End,
-    },
+    Row { observed: [YES, YES, YES, ANY, ANY, ANY], verdict: Verdict::Accept },
+    Row { observed: [YES, YES, NO, YES, ANY, ANY], verdict: Verdict::Skip },
+    Row { observed: [YES, YES, NO, NO, YES, ANY], verdict: Verdict::Salvage },
+    Row { observed: [YES, YES, NO, NO, NO, ANY], verdict: Verdict::End },
+    Row { observed: [YES, NO, ANY, YES, ANY, ANY], verdict: Verdict::Skip },
+    Row { observed: [YES, NO, ANY, NO, YES, YES], verdict: Verdict::Gap },
+    Row { observed: [YES, NO, ANY, NO, YES, NO], verdict: Verdict::Unsure },
+    Row { observed: [YES, NO, ANY, NO, NO, ANY], verdict: Verdict::End },
+    Row { observed: [NO, ANY, ANY, YES, ANY, ANY], verdict: Verdict::Skip },
+    Row { observed: [NO, ANY, ANY, NO, YES, YES], verdict: Verdict::Gap },
+    Row { observed: [NO, ANY, ANY, NO, YES, NO], verdict: Verdict::Unsure },
+    Row { observed: [NO, ANY, ANY, NO, NO, ANY], verdict: Verdict::End },
 ];
 
 impl Row {
     fn matches(&self, observed: &Observation) -> bool {
-        let Observation {
-            header,
-            chained,
-            items,
-            obsolete,
-            durable,
-            followed,
-        } = *observed;
+        let Observation { header, chained, items, obsolete, durable, followed } = *observed;
         let actual = [header, chained, items, obsolete, durable, followed];
         self.observed
             .iter()
@@ -169,9 +126,7 @@ mod tests {
             .filter_map(|line| line.strip_prefix("//!    "))
             .filter(|line| line.starts_with(['0', '1']));
         for row in &TABLE {
-            let line = drawn
-                .next()
-                .expect("the documented table has a line for each row");
+            let line = drawn.next().expect("the documented table has a line for each row");
             let mut words = line.split_whitespace();
             for cell in row.observed {
                 let word = cell.map_or("-", |yes| if yes { "1" } else { "0" });
@@ -206,11 +161,7 @@ mod tests {
     #[test]
     fn the_table_matches_the_reference() {
         for observed in observations() {
-            assert_eq!(
-                verdict(&observed),
-                reference_verdict(&observed),
-                "{observed:?}"
-            );
+            assert_eq!(verdict(&observed), reference_verdict(&observed), "{observed:?}");
         }
     }
 

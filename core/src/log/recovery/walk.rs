@@ -98,8 +98,7 @@ impl<'r> Walk<'r> {
 
     fn head(&self) -> Lsn {
         let start = self.identity.ring.start_of(self.start);
-        self.resume
-            .unwrap_or_else(|| self.last.map_or(start, |last| last.end()))
+        self.resume.unwrap_or_else(|| self.last.map_or(start, |last| last.end()))
     }
 
     /// Follows the chain, across gaps, until it must stop.
@@ -146,10 +145,7 @@ impl<'r> Walk<'r> {
             match verdict {
                 Verdict::Accept => unreachable!("advance consumes valid flushes"),
                 Verdict::Skip => {
-                    return Ok(Stop::Skip {
-                        at,
-                        needed_file: evidence.needed_file,
-                    });
+                    return Ok(Stop::Skip { at, needed_file: evidence.needed_file });
                 }
                 Verdict::Salvage | Verdict::Gap if is_start && !self.may_lose_start => {
                     return Ok(Stop::LostStart);
@@ -192,9 +188,7 @@ impl<'r> Walk<'r> {
                     return Ok(Stop::End);
                 }
             }
-            let Evidence {
-                durable_through, ..
-            } = evidence;
+            let Evidence { durable_through, .. } = evidence;
             self.durable = self.durable.max(durable_through);
         }
     }
@@ -203,11 +197,7 @@ impl<'r> Walk<'r> {
     fn advance(&mut self, disk: &mut Disk<'_, '_>) -> Result<(Lsn, Break), RecoveryError> {
         let generations = self.generations;
         // Partly salvaged ranges are not skipped, but salvaged again.
-        let lost_at = |at| {
-            generations
-                .lost_range(at)
-                .filter(|lost_range| lost_range.taken == 0)
-        };
+        let lost_at = |at| generations.lost_range(at).filter(|lost_range| lost_range.taken == 0);
         loop {
             let ring = self.identity.ring;
             let at = self.head();
@@ -296,11 +286,7 @@ impl<'r> Walk<'r> {
     /// Applies a flush's summary of its possibly lost predecessor. The flush must be known durable,
     /// because a stale one describes data that was since overwritten.
     fn apply_summary(&mut self, header: &FlushHeader, summary: &Summary) {
-        let PersistRecord {
-            durable_through,
-            life,
-            ..
-        } = *self.recorded;
+        let PersistRecord { durable_through, life, .. } = *self.recorded;
         let is_recorded = durable_through > header.lsn && life <= header.life;
         let was_durable = || is_recorded || self.scan.was_durable(header);
         if self.replay.has_gap() && self.trusts_summary(summary, was_durable) {
@@ -311,19 +297,11 @@ impl<'r> Walk<'r> {
     /// Applies the marker's summary if it describes exactly this damaged range, unless a newer
     /// generation started before the range.
     fn apply_marker_summary(&mut self, from: Lsn, to: Lsn) {
-        let PersistRecord {
-            durable_through,
-            life,
-            last,
-        } = self.recorded;
+        let PersistRecord { durable_through, life, last } = self.recorded;
         let is_current = || self.last.is_none_or(|before| before.life <= *life);
         let is_last = last.lsn == from && *durable_through == to;
         let is_known = is_last && self.trusts_summary(last, is_current);
-        self.summary = if is_known {
-            last.clone()
-        } else {
-            Summary::default()
-        };
+        self.summary = if is_known { last.clone() } else { Summary::default() };
         self.replay.apply_summary(&self.summary);
     }
 
@@ -485,11 +463,7 @@ impl<'r> Walk<'r> {
             return Err(error);
         }
         if let Some((slot, position)) = disk.unreadable.first().copied() {
-            findings.push(Finding::Unreadable {
-                slot,
-                position,
-                count: disk.unreadable.len(),
-            });
+            findings.push(Finding::Unreadable { slot, position, count: disk.unreadable.len() });
         }
         if self.last.is_none() && has_gap && self.recorded.durable_through == Lsn(0) {
             return Err(damaged(&ring, ring.start_of(self.start)));

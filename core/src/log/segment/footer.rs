@@ -105,14 +105,8 @@ impl SegmentFooter {
     /// The footer's bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_FOOTER_SIZE] {
-        assert!(
-            self.points.len() <= POINT_COUNT_MAX,
-            "the index fits the footer"
-        );
-        assert!(
-            self.first_index <= self.last_index.next(),
-            "the index range is not reversed"
-        );
+        assert!(self.points.len() <= POINT_COUNT_MAX, "the index fits the footer");
+        assert!(self.first_index <= self.last_index.next(), "the index range is not reversed");
         let mut bytes = [0; SEGMENT_FOOTER_SIZE];
         put_u32(&mut bytes, 0, MAGIC);
         bytes[VERSION_AT] = VERSION;
@@ -135,11 +129,7 @@ impl SegmentFooter {
             put_u64(&mut bytes, at, point.index.0);
             put_u64(&mut bytes, at + 8, point.first_offset.0);
             put_u32(&mut bytes, at + 16, point.position as u32);
-            put_u32(
-                &mut bytes,
-                at + 20,
-                u32::try_from(back).expect("a listed point"),
-            );
+            put_u32(&mut bytes, at + 20, u32::try_from(back).expect("a listed point"));
         }
         let sum = crc32c(&bytes[..SECTOR_SIZE]);
         put_u32(&mut bytes, SUM_AT, sum);
@@ -189,11 +179,7 @@ impl SegmentFooter {
                 position: u64::from(u32_at(bytes, 16)),
             });
         }
-        if is_zero && footer.is_in_range() {
-            Ok(footer)
-        } else {
-            Err(SegmentError::Reserved)
-        }
+        if is_zero && footer.is_in_range() { Ok(footer) } else { Err(SegmentError::Reserved) }
     }
 
     fn is_in_range(&self) -> bool {
@@ -239,11 +225,7 @@ impl FooterBuilder {
     /// Resumes a segment whose blocks up to `position` have checksum `blocks_sum`.
     #[must_use]
     pub fn resumed(blocks_sum: u32, position: u64) -> Self {
-        Self {
-            blocks_sum,
-            points: Vec::new(),
-            last_position: position,
-        }
+        Self { blocks_sum, points: Vec::new(), last_position: position }
     }
 
     /// Adds the next block, and indexes it if it is far enough from the last entry.
@@ -428,11 +410,7 @@ mod tests {
         assert_eq!(whole.blocks_sum(), crc32c(&sums));
         assert_eq!(parts.blocks_sum(), whole.blocks_sum());
         let positions = whole.points().iter().map(|point| point.position);
-        let gaps: Vec<u64> = positions
-            .clone()
-            .zip(positions.skip(1))
-            .map(|(a, b)| b - a)
-            .collect();
+        let gaps: Vec<u64> = positions.clone().zip(positions.skip(1)).map(|(a, b)| b - a).collect();
         assert!(!gaps.is_empty() && gaps.iter().all(|gap| *gap >= SEGMENT_POINT_DISTANCE));
         let mut far = whole.clone();
         far.points[0].previous_term = Term(0);

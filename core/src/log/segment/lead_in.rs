@@ -22,10 +22,7 @@ impl LeadIn {
     /// Starts from a segment head's state, which is as of index `before`.
     #[must_use]
     pub fn new(state: SegmentState, before: Index) -> Self {
-        Self {
-            producers: Producers::new(state.producers, before),
-            voters: state.voters,
-        }
+        Self { producers: Producers::new(state.producers, before), voters: state.voters }
     }
 
     /// Replays the next committed block.
@@ -45,11 +42,8 @@ impl LeadIn {
         header: &SegmentHeader,
         omit_state: bool,
     ) -> (SegmentHeader, BytesMut) {
-        let before = Base {
-            term: before.term.min(first.term),
-            next_offset: first.first_offset,
-            ..*before
-        };
+        let before =
+            Base { term: before.term.min(first.term), next_offset: first.first_offset, ..*before };
         let producers = self.producers.snapshot_at(before.index);
         let (state, bytes) = if omit_state || !producers.is_as_of(before.index, before.term) {
             (StatePlace::NONE, BytesMut::new())
@@ -88,11 +82,8 @@ mod tests {
         producers.note(Index(1), term, &append, Offset(0));
         let voters = vec![NodeId(1)];
         let producers = producers.snapshot_at(Index(1));
-        let (state, _) = SegmentState {
-            voters: voters.clone(),
-            producers: producers.clone(),
-        }
-        .encode(Index(1), term);
+        let (state, _) = SegmentState { voters: voters.clone(), producers: producers.clone() }
+            .encode(Index(1), term);
         let header = SegmentHeader {
             cluster: crate::id::ClusterId(1),
             node_tag: 2,
@@ -119,12 +110,7 @@ mod tests {
             previous_sum: 5,
             commit: Index(1),
         };
-        let before = Base {
-            index: Index(1),
-            term,
-            sum: 5,
-            next_offset: Offset(9),
-        };
+        let before = Base { index: Index(1), term, sum: 5, next_offset: Offset(9) };
         let lead_in = LeadIn::new(SegmentState { voters, producers }, Index(1));
         lead_in.head(&before, &first, &header, false).0
     }
@@ -132,16 +118,10 @@ mod tests {
     #[test]
     fn a_state_newer_than_the_blocks_is_dropped() {
         let begun = head_after(Term(3));
-        assert_eq!(
-            (begun.previous_term, begun.first_offset),
-            (Term(3), Offset(1))
-        );
+        assert_eq!((begun.previous_term, begun.first_offset), (Term(3), Offset(1)));
         assert!(begun.state.is_known());
         let begun = head_after(Term(1 << 40));
-        assert_eq!(
-            (begun.previous_term, begun.first_offset),
-            (Term(3), Offset(1))
-        );
+        assert_eq!((begun.previous_term, begun.first_offset), (Term(3), Offset(1)));
         assert!(!begun.state.is_known());
     }
 }

@@ -86,11 +86,7 @@ impl ExtentMap {
             Some(last) if source == last.end() => last.size += size,
             Some(last) if source < last.end() => return false,
             _ if count == EXTENT_COUNT_MAX => return false,
-            _ => self.extents.push(Extent {
-                offset,
-                source,
-                size,
-            }),
+            _ => self.extents.push(Extent { offset, source, size }),
         }
         true
     }
@@ -111,9 +107,7 @@ impl ExtentMap {
     /// Bytes of all blocks.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.extents
-            .last()
-            .map_or(0, |it| (it.offset + it.size).into())
+        self.extents.last().map_or(0, |it| (it.offset + it.size).into())
     }
 
     /// The ranges of the journal file that hold the blocks, ascending.
@@ -194,9 +188,7 @@ impl ExtentMap {
         };
         let mut sources: Vec<Range<u64>> = Vec::new();
         for extent in self.clipped(from, range.end - self.position) {
-            let gap = sources
-                .last()
-                .map_or(0, |last| extent.source - last.end as u32);
+            let gap = sources.last().map_or(0, |last| extent.source - last.end as u32);
             // A read of its own would cost two sectors too.
             if gap > (extent.size / 4).clamp(2 * SECTOR_SIZE as u32, GAP_SIZE_MAX) {
                 break;
@@ -209,9 +201,7 @@ impl ExtentMap {
     /// The parts of the extents between two offsets.
     fn clipped(&self, from: u64, to: u64) -> impl Iterator<Item = Extent> {
         let [from, to] = [from, to].map(|offset| offset.min(self.size()) as u32);
-        let first = self
-            .extents
-            .partition_point(|it| it.offset + it.size <= from);
+        let first = self.extents.partition_point(|it| it.offset + it.size <= from);
         self.extents[first..].iter().map_while(move |extent| {
             let offset = extent.offset.max(from);
             let end = to.min(extent.offset + extent.size);
@@ -400,10 +390,7 @@ mod tests {
         assert!(!map.push(8_288, 16) && !map.push(JOURNAL_FILE_SIZE, 16));
         let bytes = map.encode(16_384).unwrap();
         let fields = [1, 16_384, 2, 96, 4_112, 8_288, 8_192, 0].map(u32::to_le_bytes);
-        assert_eq!(
-            (&bytes[..4], &bytes[8..40]),
-            (&b"RWLK"[..], &fields.concat()[..])
-        );
+        assert_eq!((&bytes[..4], &bytes[8..40]), (&b"RWLK"[..], &fields.concat()[..]));
         assert_eq!(bytes[..SECTOR_SIZE], bytes[SECTOR_SIZE..]);
     }
 }

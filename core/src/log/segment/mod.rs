@@ -193,9 +193,7 @@ impl SegmentState {
     /// The state of a log whose voters are `founders` unless `producers` holds later members.
     pub(crate) fn new(founders: &[NodeId], producers: ProducerTable) -> Self {
         let members = producers.state.members.as_ref();
-        let voters = members
-            .map_or(founders, |it| it.configuration.voters())
-            .to_vec();
+        let voters = members.map_or(founders, |it| it.configuration.voters()).to_vec();
         Self { voters, producers }
     }
 
@@ -205,9 +203,7 @@ impl SegmentState {
         let (table, producer_count) = self.producers.encode(index, term);
         let size = self.voters.len() * VOTER_SIZE + table.len();
         let mut bytes = BytesMut::with_capacity(round_up(size, SECTOR_SIZE));
-        self.voters
-            .iter()
-            .for_each(|voter| bytes.put_u64_le(voter.0));
+        self.voters.iter().for_each(|voter| bytes.put_u64_le(voter.0));
         bytes.put_slice(&table);
         pad(&mut bytes, SECTOR_SIZE);
         let place = StatePlace {
@@ -244,10 +240,7 @@ impl SegmentState {
             return Err(SegmentError::Reserved);
         }
         let voters = voters.chunks_exact(VOTER_SIZE);
-        Ok(Self {
-            voters: voters.map(|id| NodeId(u64_at(id, 0))).collect(),
-            producers,
-        })
+        Ok(Self { voters: voters.map(|id| NodeId(u64_at(id, 0))).collect(), producers })
     }
 
     /// Validates a head sent by a peer: exactly one copy, for this log, with a known state.
@@ -381,9 +374,7 @@ pub(super) fn check_sector(bytes: &[u8], magic: u32) -> Result<&[u8], SegmentErr
 }
 
 pub(super) fn cluster_of(sector: &[u8]) -> ClusterId {
-    let bytes = sector[CLUSTER_AT..GROUP_AT]
-        .try_into()
-        .expect("sixteen bytes were sliced");
+    let bytes = sector[CLUSTER_AT..GROUP_AT].try_into().expect("sixteen bytes were sliced");
     ClusterId(u128::from_le_bytes(bytes))
 }
 
@@ -425,10 +416,7 @@ mod tests {
             assert!(SegmentHeader::check(&bytes).is_err(), "bit {bit}");
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
-        assert_eq!(
-            SegmentHeader::check(&bytes[1..]),
-            Err(SegmentError::Truncated)
-        );
+        assert_eq!(SegmentHeader::check(&bytes[1..]), Err(SegmentError::Truncated));
     }
 
     fn state(producer_count: u64) -> SegmentState {
@@ -466,10 +454,7 @@ mod tests {
                 bytes[bit / 8] ^= 1 << (bit % 8);
             }
             let cut = &bytes[..bytes.len() - 1];
-            assert_eq!(
-                SegmentState::check(&header, cut),
-                Err(SegmentError::Truncated)
-            );
+            assert_eq!(SegmentState::check(&header, cut), Err(SegmentError::Truncated));
         }
     }
 

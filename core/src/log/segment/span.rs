@@ -70,10 +70,7 @@ impl Span {
     }
 
     fn decode(rest: &mut &[u8]) -> Option<Self> {
-        let segment = (
-            GroupId(rest.try_get_u32_le().ok()?),
-            rest.try_get_u32_le().ok()?,
-        );
+        let segment = (GroupId(rest.try_get_u32_le().ok()?), rest.try_get_u32_le().ok()?);
         let (file, position) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
         let mut map = ExtentMap::at(position);
         for _ in 0..rest.try_get_u32_le().ok()? {
@@ -170,23 +167,14 @@ mod tests {
     fn list() -> SpanList {
         let mut map = ExtentMap::at(16_384);
         assert!(map.push(96, 4_112) && map.push(8_288, 8_192));
-        let span = Span {
-            segment: (GroupId(3), 4),
-            file: 5,
-            map: Arc::new(map),
-        };
-        SpanList {
-            next_file: 6,
-            spans: vec![span],
-        }
+        let span = Span { segment: (GroupId(3), 4), file: 5, map: Arc::new(map) };
+        SpanList { next_file: 6, spans: vec![span] }
     }
 
     #[test]
     fn the_layout_is_the_published_one() {
         let bytes = list().encode();
-        let fields = [
-            1, 4_096, 6, 0, 1, 3, 4, 5, 0, 16_384, 0, 2, 96, 4_112, 8_288, 8_192, 0,
-        ];
+        let fields = [1, 4_096, 6, 0, 1, 3, 4, 5, 0, 16_384, 0, 2, 96, 4_112, 8_288, 8_192, 0];
         let fields = fields.map(u32::to_le_bytes).concat();
         assert_eq!((&bytes[..4], &bytes[8..76]), (&b"RWSP"[..], &fields[..]));
         assert_eq!(bytes[..SECTOR_SIZE], bytes[SECTOR_SIZE..]);
@@ -209,10 +197,7 @@ mod tests {
                 assert_eq!(SpanList::decode(&file), expected, "bit {bit}");
             }
         }
-        assert_eq!(
-            SpanList::decode(&list().encode()[..SECTOR_SIZE + 1]),
-            Some(list())
-        );
+        assert_eq!(SpanList::decode(&list().encode()[..SECTOR_SIZE + 1]), Some(list()));
     }
 
     #[test]

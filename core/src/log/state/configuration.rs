@@ -64,11 +64,7 @@ impl Configuration {
         if members.len() > MEMBER_COUNT_MAX {
             return Err(InvalidConfiguration::TooLarge);
         }
-        Ok(Self {
-            voters: sorted(voters.iter())?,
-            outgoing: sorted(outgoing.iter())?,
-            members,
-        })
+        Ok(Self { voters: sorted(voters.iter())?, outgoing: sorted(outgoing.iter())?, members })
     }
 
     /// The voters; in a joint configuration, the new ones.
@@ -91,10 +87,7 @@ impl Configuration {
 
     /// The members that receive the log but count toward no quorum.
     pub fn learners(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members
-            .iter()
-            .copied()
-            .filter(|node| !self.is_voter(*node))
+        self.members.iter().copied().filter(|node| !self.is_voter(*node))
     }
 
     /// Whether a quorum needs a majority of both voter sets.

@@ -24,12 +24,8 @@ const VERSION_TRANSACTIONS: u8 = 3;
 const VERSION_LARGE: u8 = 4;
 /// The archived objects, and then all of one of the other versions.
 const VERSION_ARCHIVED: u8 = 5;
-pub(super) const VERSIONS: [u8; 4] = [
-    VERSION,
-    VERSION_TRANSACTIONS,
-    VERSION_LARGE,
-    VERSION_ARCHIVED,
-];
+pub(super) const VERSIONS: [u8; 4] =
+    [VERSION, VERSION_TRANSACTIONS, VERSION_LARGE, VERSION_ARCHIVED];
 
 pub(super) fn encode(table: &ProducerTable, out: &mut BytesMut) {
     if let Some(archived) = &table.state.archived {
@@ -89,12 +85,7 @@ fn decode_transactions(bytes: &mut &[u8]) -> Option<Transactions> {
     let aborts = aborts.collect::<Option<_>>()?;
     let count: usize = number(bytes).filter(|count| *count <= LOG_TRANSACTION_COUNT_MAX)?;
     let open = (0..count).map(|_| OpenTransaction::decode(bytes));
-    Some(Transactions {
-        ticket,
-        open: open.collect::<Option<_>>()?,
-        abort_count,
-        aborts,
-    })
+    Some(Transactions { ticket, open: open.collect::<Option<_>>()?, abort_count, aborts })
 }
 
 /// All appends are committed, so they are attributed to the table's own `index` and `term`.
@@ -123,30 +114,17 @@ pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Prod
         }
     };
     let mut table = ProducerTable {
-        state: LogState {
-            members,
-            fence,
-            time,
-            transactions,
-            large_end,
-            archived,
-        },
+        state: LogState { members, fence, time, transactions, large_end, archived },
         evicted_below: Some(Offset(number(bytes)?)),
         count_max: LOG_PRODUCER_COUNT_MAX,
         ..ProducerTable::default()
     };
     for _ in 0..number::<usize>(bytes).filter(|count| *count <= LOG_PRODUCER_COUNT_MAX)? {
         let id = ProducerId(bytes.try_get_u64_le().ok()?);
-        if table
-            .producers
-            .last_key_value()
-            .is_some_and(|(last, _)| *last >= id)
-        {
+        if table.producers.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return None;
         }
-        table
-            .producers
-            .insert(id, decode_producer(bytes, index, term)?);
+        table.producers.insert(id, decode_producer(bytes, index, term)?);
     }
     table.is_as_of(index, term).then_some(table)
 }
@@ -154,11 +132,7 @@ pub(super) fn decode(bytes: &mut &[u8], index: Index, term: Term) -> Option<Prod
 fn decode_producer(bytes: &mut &[u8], index: Index, term: Term) -> Option<Producer> {
     let (epoch, next) = (Epoch(number(bytes)?), Sequence(number(bytes)?));
     let count = number(bytes).filter(|count| (1..=PRODUCER_WINDOW).contains(count))?;
-    let mut producer = Producer {
-        epoch,
-        next,
-        window: Vec::new(),
-    };
+    let mut producer = Producer { epoch, next, window: Vec::new() };
     let mut offset = 0_u64;
     for _ in 0..count {
         offset = offset.wrapping_add(number(bytes)?);
@@ -281,16 +255,9 @@ mod tests {
 
     #[test]
     fn the_layouts_of_transactions_are_stable_and_damage_is_refused_or_harmless() {
-        let ticket = Ticket {
-            token: 1,
-            counter: 2,
-        };
+        let ticket = Ticket { token: 1, counter: 2 };
         let begin = |producer, first_offset| {
-            let transaction = OpenTransaction {
-                producer,
-                epoch: 6,
-                first_offset,
-            };
+            let transaction = OpenTransaction { producer, epoch: 6, first_offset };
             (transaction, Change::from(Step::Begin(ticket, transaction)))
         };
         let mut producers = Producers::default();
@@ -305,10 +272,8 @@ mod tests {
             producers.note_change(AT.0, Step::End(marker).into());
             payload = marker.append().1;
         }
-        let (ticket, open) = (
-            "0100000000000000 0200000000000000",
-            "0500000000000000 06000000 0700000000000000",
-        );
+        let (ticket, open) =
+            ("0100000000000000 0200000000000000", "0500000000000000 06000000 0700000000000000");
         let name = hex(b"ringwood.transaction");
         let golden = [
             format!("05 {ticket} {open}"),
@@ -351,26 +316,13 @@ mod tests {
         producers.extend(LOG_PRODUCER_COUNT_MAX);
         for id in 0..LOG_PRODUCER_COUNT_MAX as u64 {
             for at in 0..PRODUCER_WINDOW as u64 {
-                note(
-                    &mut producers,
-                    id,
-                    (1 << 63) + (at << 16),
-                    1 << 16,
-                    u64::MAX - at,
-                );
+                note(&mut producers, id, (1 << 63) + (at << 16), 1 << 16, u64::MAX - at);
             }
         }
-        let transaction = OpenTransaction {
-            producer: 0,
-            epoch: 0,
-            first_offset: 0,
-        };
+        let transaction = OpenTransaction { producer: 0, epoch: 0, first_offset: 0 };
         let mut table = producers.latest().clone();
         table.state.transactions = Transactions {
-            ticket: Ticket {
-                token: 1,
-                counter: 1,
-            },
+            ticket: Ticket { token: 1, counter: 1 },
             open: vec![transaction; LOG_TRANSACTION_COUNT_MAX],
             abort_count: u64::MAX - 1,
             aborts: vec![u64::MAX; 63],
@@ -395,10 +347,7 @@ mod tests {
             let verdicts = [9, 10].map(|min| {
                 table.judge(ProducerId(9), Epoch(u32::MAX), Sequence(0), 1, Offset(min))
             });
-            assert_eq!(
-                verdicts,
-                [Verdict::Refuse(ProducerRefusal::Forgotten), Verdict::Accept]
-            );
+            assert_eq!(verdicts, [Verdict::Refuse(ProducerRefusal::Forgotten), Verdict::Accept]);
         }
     }
 }

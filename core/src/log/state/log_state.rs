@@ -99,11 +99,7 @@ impl Members {
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         out.put_u64_le(self.epoch);
         let learners: Vec<NodeId> = self.configuration.learners().collect();
-        for list in [
-            self.configuration.voters(),
-            self.configuration.outgoing(),
-            &learners,
-        ] {
+        for list in [self.configuration.voters(), self.configuration.outgoing(), &learners] {
             out.put_u8(list.len() as u8);
             list.iter().for_each(|node| out.put_u64_le(node.0));
         }
@@ -114,22 +110,11 @@ impl Members {
         let mut list = || -> Option<Vec<NodeId>> {
             let count = bytes.try_get_u8().ok()?;
             (0..count)
-                .map(|_| {
-                    bytes
-                        .try_get_u64_le()
-                        .ok()
-                        .filter(|id| *id != 0)
-                        .map(NodeId)
-                })
+                .map(|_| bytes.try_get_u64_le().ok().filter(|id| *id != 0).map(NodeId))
                 .collect()
         };
         let configuration = Configuration::new(&list()?, &list()?, &list()?).ok()?;
-        Some(Arc::new(Self {
-            index,
-            term,
-            epoch,
-            configuration,
-        }))
+        Some(Arc::new(Self { index, term, epoch, configuration }))
     }
 }
 
@@ -145,10 +130,7 @@ impl Change {
         let header = block.header();
         if block.stub().is_some() || block.fragment().is_some() {
             let last = Offset(header.next_offset().0.saturating_sub(1));
-            return Some(Self::Large(
-                last.max(header.first_offset),
-                block.time_mark(),
-            ));
+            return Some(Self::Large(last.max(header.first_offset), block.time_mark()));
         }
         if header.kind != BlockKind::Configuration {
             if block.time_mark() == 0 {
@@ -192,9 +174,7 @@ impl Change {
                 out.put_u8(TAG_FENCE);
                 out.put_u64_le(*token);
             }
-            Self::EndEpoch {
-                producer, epoch, ..
-            } => {
+            Self::EndEpoch { producer, epoch, .. } => {
                 out.put_u8(TAG_END_EPOCH);
                 out.put_u64_le(producer.0);
                 out.put_u32_le(epoch.0);

@@ -47,9 +47,7 @@ impl Marker {
         put_offset(&mut value, self.previous_abort);
         put_offset(&mut value, self.earlier_abort);
         let mut payload = Vec::new();
-        Message::default()
-            .with_header(HEADER_NAME, value)
-            .encode_prefix(&mut payload);
+        Message::default().with_header(HEADER_NAME, value).encode_prefix(&mut payload);
         let header = AppendHeader {
             payload_sum: crc32c(&payload),
             payload_size: payload.len() as u32,

@@ -96,11 +96,7 @@ pub(in crate::log) struct Producer {
 
 impl Producer {
     fn new(epoch: Epoch, entry: WindowEntry) -> Self {
-        let mut producer = Self {
-            epoch,
-            next: entry.sequence,
-            window: Vec::with_capacity(1),
-        };
+        let mut producer = Self { epoch, next: entry.sequence, window: Vec::with_capacity(1) };
         producer.push(entry);
         producer
     }
@@ -112,12 +108,7 @@ impl Producer {
         }
         self.window.push(entry);
         // Saturate, because a block from a peer can hold any value with a valid checksum.
-        self.next = Sequence(
-            entry
-                .sequence
-                .0
-                .saturating_add(u64::from(entry.record_count)),
-        );
+        self.next = Sequence(entry.sequence.0.saturating_add(u64::from(entry.record_count)));
     }
 
     fn window(&self) -> &[WindowEntry] {
@@ -138,20 +129,13 @@ impl Producer {
             return Verdict::Refuse(ProducerRefusal::Fenced { newest: self.epoch });
         }
         if epoch > self.epoch {
-            return check_first(
-                sequence,
-                ProducerRefusal::Gap {
-                    expected: Sequence(0),
-                },
-            );
+            return check_first(sequence, ProducerRefusal::Gap { expected: Sequence(0) });
         }
         if sequence == self.next {
             return Verdict::Accept;
         }
         if sequence > self.next || bugs::is_on(Bug::RetryRejectedOutOfOrder) {
-            return Verdict::Refuse(ProducerRefusal::Gap {
-                expected: self.next,
-            });
+            return Verdict::Refuse(ProducerRefusal::Gap { expected: self.next });
         }
         if sequence < self.window()[0].sequence {
             if bugs::is_on(Bug::OldRetryStoredAgain) {
@@ -162,16 +146,9 @@ impl Producer {
         let same =
             |entry: &&WindowEntry| entry.sequence == sequence && entry.record_count == record_count;
         match self.window().iter().find(same) {
-            Some(&WindowEntry {
-                index,
-                first_offset,
-                term,
-                ..
-            }) => Verdict::Duplicate {
-                index,
-                first_offset,
-                term,
-            },
+            Some(&WindowEntry { index, first_offset, term, .. }) => {
+                Verdict::Duplicate { index, first_offset, term }
+            }
             None => Verdict::Refuse(ProducerRefusal::Reshaped),
         }
     }
@@ -179,11 +156,7 @@ impl Producer {
 
 /// An epoch must start at sequence 0; otherwise earlier records were lost.
 pub(in crate::log) fn check_first(sequence: Sequence, refusal: ProducerRefusal) -> Verdict {
-    if sequence == Sequence(0) {
-        Verdict::Accept
-    } else {
-        Verdict::Refuse(refusal)
-    }
+    if sequence == Sequence(0) { Verdict::Accept } else { Verdict::Refuse(refusal) }
 }
 
 /// Deduplication state as of one log index. Depends only on the appends and the capacity.
@@ -235,11 +208,7 @@ impl ProducerTable {
     }
 
     pub(in crate::log) fn apply(&mut self, note: &LoggedAppend) {
-        let LoggedAppend {
-            producer,
-            epoch,
-            entry,
-        } = *note;
+        let LoggedAppend { producer, epoch, entry } = *note;
         match self.producers.get_mut(&producer) {
             Some(known) if known.epoch == epoch && known.next == entry.sequence => {
                 known.push(entry);
@@ -259,10 +228,7 @@ impl ProducerTable {
                 self.producers.insert(producer, Producer::new(epoch, entry));
             }
         }
-        assert!(
-            self.producers.len() <= self.count_max,
-            "the table is bounded"
-        );
+        assert!(self.producers.len() <= self.count_max, "the table is bounded");
     }
 
     /// Switches to the extended format, with this capacity.
@@ -291,11 +257,7 @@ impl ProducerTable {
         let Some(last) = self.len().checked_sub(count + 1) else {
             return;
         };
-        let mut ages: Vec<_> = self
-            .producers
-            .iter()
-            .map(|(id, it)| (it.newest(), *id))
-            .collect();
+        let mut ages: Vec<_> = self.producers.iter().map(|(id, it)| (it.newest(), *id)).collect();
         let (newest, _) = *ages.select_nth_unstable(last).1;
         for (_, id) in &ages[..=last] {
             self.producers.remove(id);
@@ -307,10 +269,7 @@ impl ProducerTable {
 
     /// The number of producers with an append at or after `offset`.
     pub(crate) fn count_since(&self, offset: Offset) -> usize {
-        self.producers
-            .values()
-            .filter(|producer| producer.newest() >= offset)
-            .count()
+        self.producers.values().filter(|producer| producer.newest() >= offset).count()
     }
 
     pub(in crate::log) fn judge(
@@ -339,12 +298,7 @@ impl ProducerTable {
         let producer = self.producers.get(&header.producer);
         producer
             .filter(|producer| producer.epoch == header.epoch)
-            .and_then(|producer| {
-                producer
-                    .window()
-                    .iter()
-                    .find(|n| n.sequence == header.sequence)
-            })
+            .and_then(|producer| producer.window().iter().find(|n| n.sequence == header.sequence))
             .and_then(|entry| entry.payload_sum.0)
             .is_some_and(|sum| sum.get() != header.payload_sum)
     }
@@ -363,11 +317,7 @@ impl ProducerTable {
     pub(in crate::log) fn is_as_of(&self, index: Index, term: Term) -> bool {
         let mut entry = self.producers.values().flat_map(Producer::window);
         entry.all(|entry| entry.index <= index && entry.term <= term)
-            && self
-                .state
-                .members
-                .iter()
-                .all(|it| it.index <= index && it.term <= term)
+            && self.state.members.iter().all(|it| it.index <= index && it.term <= term)
     }
 
     /// Encodes indexes and terms as distances back from (`index`, `term`). Saturating at 32 bits is
@@ -386,10 +336,7 @@ impl ProducerTable {
             out.put_u32_le(producer.epoch.0);
             out.put_u32_le(producer.window.len() as u32);
             for entry in producer.window() {
-                assert!(
-                    entry.index <= index && entry.term <= term,
-                    "a table as of its index"
-                );
+                assert!(entry.index <= index && entry.term <= term, "a table as of its index");
                 out.put_u64_le(entry.first_offset.0);
                 out.put_u32_le(entry.record_count);
                 out.put_u32_le(back(index.0, entry.index.0));
@@ -406,11 +353,7 @@ impl ProducerTable {
         index: Index,
         term: Term,
     ) -> Result<(Self, usize), ItemError> {
-        if count == 0
-            && bytes
-                .first()
-                .is_some_and(|it| extended::VERSIONS.contains(it))
-        {
+        if count == 0 && bytes.first().is_some_and(|it| extended::VERSIONS.contains(it)) {
             let mut rest = bytes;
             let table = extended::decode(&mut rest, index, term).ok_or(ItemError::Contradiction)?;
             return Ok((table, bytes.len() - rest.len()));
@@ -440,10 +383,7 @@ impl ProducerTable {
                 window: vec![WindowEntry::default(); window_count],
             };
             decode_window(window, &mut producer, index, term)?;
-            let ascending = table
-                .producers
-                .last_key_value()
-                .is_none_or(|(last, _)| *last < id);
+            let ascending = table.producers.last_key_value().is_none_or(|(last, _)| *last < id);
             if !ascending {
                 return Err(ItemError::Contradiction);
             }

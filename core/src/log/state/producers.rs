@@ -162,12 +162,7 @@ impl Producers {
         match change {
             Change::Time(mark) if mark <= self.state().time => return,
             // Every real sequence then lies before the deduplication window.
-            Change::EndEpoch {
-                producer,
-                epoch,
-                term,
-                end,
-            } => {
+            Change::EndEpoch { producer, epoch, term, end } => {
                 let header = AppendHeader {
                     payload_sum: 0,
                     payload_size: 0,
@@ -221,26 +216,15 @@ impl Producers {
         for append in block.appends() {
             if append.is_sequenced() {
                 let header = block.header();
-                self.note(
-                    header.index,
-                    header.term,
-                    &append.header,
-                    append.first_offset,
-                );
+                self.note(header.index, header.term, &append.header, append.first_offset);
             }
         }
     }
 
     pub(in crate::log) fn push(&mut self, note: LoggedAppend) {
-        assert!(
-            note.index() > self.base_index,
-            "the append is above the base"
-        );
+        assert!(note.index() > self.base_index, "the append is above the base");
         if let Some(last) = self.overlay.back() {
-            assert!(
-                note.index() >= last.index(),
-                "appends are noted in log order"
-            );
+            assert!(note.index() >= last.index(), "appends are noted in log order");
         }
         self.latest.apply(&note);
         self.overlay.push_back(note);
@@ -248,10 +232,7 @@ impl Producers {
 
     /// Drops the appends at `index` and above.
     pub fn truncate_from(&mut self, index: Index) {
-        assert!(
-            index > self.committed,
-            "committed blocks are never truncated"
-        );
+        assert!(index > self.committed, "committed blocks are never truncated");
         let count = self.overlay.partition_point(|note| note.index() < index);
         let change_count = self.changes.partition_point(|(at, _)| *at < index);
         if count == self.overlay.len() && change_count == self.changes.len() {
@@ -298,11 +279,7 @@ impl Producers {
         while let Some((_, change)) = self.changes.pop_front_if(|(at, _)| *at <= index) {
             self.base.change(&change);
         }
-        while self
-            .overlay
-            .front()
-            .is_some_and(|note| note.index() <= index)
-        {
+        while self.overlay.front().is_some_and(|note| note.index() <= index) {
             let note = self.overlay.pop_front().expect("checked above");
             self.base.apply(&note);
         }
@@ -373,9 +350,7 @@ mod tests {
                 return refuse(ProducerRefusal::Fenced { newest: last.epoch });
             }
             if request.epoch > last.epoch {
-                let gap = ProducerRefusal::Gap {
-                    expected: Sequence(0),
-                };
+                let gap = ProducerRefusal::Gap { expected: Sequence(0) };
                 return check_first(request.sequence, gap);
             }
             let next = Sequence(last.sequence.0 + u64::from(last.record_count));
@@ -385,11 +360,7 @@ mod tests {
             if request.sequence > next {
                 return refuse(ProducerRefusal::Gap { expected: next });
             }
-            let life = self
-                .log
-                .iter()
-                .filter(own)
-                .filter(|entry| entry.2.epoch == last.epoch);
+            let life = self.log.iter().filter(own).filter(|entry| entry.2.epoch == last.epoch);
             let mut window: Vec<_> = life.collect();
             window.drain(..window.len().saturating_sub(PRODUCER_WINDOW));
             if request.sequence < window[0].2.sequence {
@@ -399,11 +370,9 @@ mod tests {
                 (entry.2.sequence, entry.2.record_count) == (request.sequence, request.record_count)
             };
             match window.iter().find(same) {
-                Some((index, term, _, first_offset)) => Verdict::Duplicate {
-                    index: *index,
-                    first_offset: *first_offset,
-                    term: *term,
-                },
+                Some((index, term, _, first_offset)) => {
+                    Verdict::Duplicate { index: *index, first_offset: *first_offset, term: *term }
+                }
                 None => refuse(ProducerRefusal::Reshaped),
             }
         }
@@ -417,17 +386,10 @@ mod tests {
             let mut model = Model::default();
             let (mut index, mut base, mut offset, mut term) = (Index(1), Index(0), 0, 1);
             for _ in 0..400 {
-                let mut request = header(
-                    rng.below(4),
-                    rng.below(3) as u32,
-                    0,
-                    1 + rng.below(3) as u32,
-                );
+                let mut request =
+                    header(rng.below(4), rng.below(3) as u32, 0, 1 + rng.below(3) as u32);
                 // Half of the appends are next in sequence in the newest epoch.
-                let last = model
-                    .log
-                    .iter()
-                    .rfind(|entry| entry.2.producer == request.producer);
+                let last = model.log.iter().rfind(|entry| entry.2.producer == request.producer);
                 request.sequence = Sequence(rng.below(12));
                 if let Some((_, _, last, _)) = last.filter(|_| rng.chance(2)) {
                     request.epoch = last.epoch;
@@ -476,19 +438,15 @@ mod tests {
         let mut checked_count = 0;
         let next_index = Index(model.log.len() as u64 + 1);
         let term = Term(1 + u64::from(depth & 1));
-        let offset = model.log.last().map_or(0, |(_, _, last, offset)| {
-            offset.0 + u64::from(last.record_count)
-        });
+        let offset = model
+            .log
+            .last()
+            .map_or(0, |(_, _, last, offset)| offset.0 + u64::from(last.record_count));
         for bits in 0..8 * (sequence_max + 1) {
             let (producer, epoch, count) = (bits & 1, (bits >> 1 & 1) as u32, 1 + (bits >> 2 & 1));
             let request = header(producer, epoch, bits >> 3, count as u32);
             let verdict = judge(producers, &request);
-            assert_eq!(
-                verdict,
-                model.judge(&request),
-                "{request:?} on {:?}",
-                model.log
-            );
+            assert_eq!(verdict, model.judge(&request), "{request:?} on {:?}", model.log);
             checked_count += 1;
             if verdict != Verdict::Accept || depth == 0 {
                 continue;
@@ -499,10 +457,7 @@ mod tests {
             longer_model.log.push(noted);
             checked_count += try_all(&longer, &longer_model, sequence_max, depth - 1);
             longer.truncate_from(next_index);
-            assert_eq!(
-                longer.latest, producers.latest,
-                "truncation restores the earlier state"
-            );
+            assert_eq!(longer.latest, producers.latest, "truncation restores the earlier state");
         }
         checked_count
     }
@@ -620,12 +575,7 @@ mod tests {
             let known = producers.latest.producers.get(&ProducerId(id));
             let next = known.map_or(0, |producer| producer.next.0);
             let header = header(id, 1, next, 1 + rng.below(3) as u32);
-            producers.note(
-                Index(1 + step / 3),
-                Term(2 + step / 20),
-                &header,
-                Offset(step * 10),
-            );
+            producers.note(Index(1 + step / 3), Term(2 + step / 20), &header, Offset(step * 10));
         }
         let table = producers.snapshot_at(Index(20));
         let (bytes, _) = table.encode(Index(20), Term(9));

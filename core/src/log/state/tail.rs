@@ -68,11 +68,7 @@ impl Tail {
     /// An empty tail above `base`.
     #[must_use]
     pub fn new(base: Base) -> Self {
-        Self {
-            base,
-            base_size: 0,
-            entries: VecDeque::new(),
-        }
+        Self { base, base_size: 0, entries: VecDeque::new() }
     }
 
     /// The block below the first entry.
@@ -108,8 +104,7 @@ impl Tail {
     /// Offset of the first record after the last entry.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
-        self.last()
-            .map_or(self.base.next_offset, Entry::next_offset)
+        self.last().map_or(self.base.next_offset, Entry::next_offset)
     }
 
     fn last(&self) -> Option<&Entry> {
@@ -142,9 +137,7 @@ impl Tail {
     /// The entry at `index`; none at or below the base and above the end.
     #[must_use]
     pub fn entry(&self, index: Index) -> Option<&Entry> {
-        self.entries
-            .get(self.position(index)?)
-            .map(|slot| &slot.entry)
+        self.entries.get(self.position(index)?).map(|slot| &slot.entry)
     }
 
     fn position(&self, index: Index) -> Option<usize> {
@@ -160,10 +153,7 @@ impl Tail {
     /// Appends an entry and returns its index.
     pub fn push(&mut self, entry: Entry) -> Index {
         if let Some(last) = self.last() {
-            assert!(
-                entry.place.lsn >= last.place.lsn,
-                "LSNs ascend with the log"
-            );
+            assert!(entry.place.lsn >= last.place.lsn, "LSNs ascend with the log");
         }
         self.push_recovered(entry)
     }
@@ -171,41 +161,26 @@ impl Tail {
     /// Like [`Tail::push`], but allows any LSN: a relocated block can be stored after its
     /// successors.
     pub(in crate::log) fn push_recovered(&mut self, entry: Entry) -> Index {
-        assert!(
-            entry.term >= self.last_term(),
-            "terms never go down in a log (thesis 3.5)"
-        );
+        assert!(entry.term >= self.last_term(), "terms never go down in a log (thesis 3.5)");
         assert_eq!(entry.first_offset, self.next_offset(), "offsets never skip");
         let size_through = self.size_through(self.entries.len()) + u64::from(entry.size);
-        self.entries.push_back(Slot {
-            entry,
-            size_through,
-        });
+        self.entries.push_back(Slot { entry, size_through });
         self.last_index()
     }
 
     /// Removes the entries at `index` and above.
     pub fn truncate_from(&mut self, index: Index) {
-        assert!(
-            index > self.base.index,
-            "blocks in segments are never truncated"
-        );
-        assert!(
-            index <= self.last_index().next(),
-            "the index is within the tail"
-        );
-        self.entries
-            .truncate((index.0 - self.base.index.0 - 1) as usize);
+        assert!(index > self.base.index, "blocks in segments are never truncated");
+        assert!(index <= self.last_index().next(), "the index is within the tail");
+        self.entries.truncate((index.0 - self.base.index.0 - 1) as usize);
     }
 
     /// Advances the base to `index`, if that is higher.
     pub fn release_through(&mut self, index: Index) {
         assert!(index <= self.last_index(), "the index is at most the last");
         while self.base.index < index {
-            let Slot {
-                entry,
-                size_through,
-            } = self.entries.pop_front().expect("index is at most the last");
+            let Slot { entry, size_through } =
+                self.entries.pop_front().expect("index is at most the last");
             self.base = Base {
                 index: self.base.index.next(),
                 term: entry.term,
@@ -221,10 +196,7 @@ impl Tail {
     pub fn set_place(&mut self, index: Index, place: Place) {
         let position = self.position(index).expect("a block above the base");
         let entry = &mut self.entries[position].entry;
-        assert!(
-            place.lsn >= entry.place.lsn,
-            "a relocated block has a higher LSN"
-        );
+        assert!(place.lsn >= entry.place.lsn, "a relocated block has a higher LSN");
         entry.place = place;
     }
 
@@ -256,9 +228,7 @@ impl Tail {
         if offset < self.base.next_offset || offset >= self.next_offset() {
             return None;
         }
-        let count = self
-            .entries
-            .partition_point(|slot| slot.entry.next_offset() <= offset);
+        let count = self.entries.partition_point(|slot| slot.entry.next_offset() <= offset);
         Some(Index(self.base.index.0 + 1 + count as u64))
     }
 
@@ -347,10 +317,7 @@ mod tests {
                     assert_eq!(tail.size_between(Index(index), Index(through)), size);
                 }
             }
-            let stored = self
-                .entries
-                .iter()
-                .take_while(|entry| entry.place.lsn.0 < durable);
+            let stored = self.entries.iter().take_while(|entry| entry.place.lsn.0 < durable);
             let durable_index = self.base.index.0 + stored.count() as u64;
             assert_eq!(tail.durable_index(Lsn(durable)).0, durable_index);
             for offset in 0..tail.next_offset().0 + 2 {
@@ -358,11 +325,7 @@ mod tests {
                     |entry: &Entry| (entry.first_offset.0..entry.next_offset().0).contains(&offset);
                 let position = self.entries.iter().position(holds);
                 let index = position.map(|at| Index(self.base.index.0 + 1 + at as u64));
-                assert_eq!(
-                    tail.index_of_offset(Offset(offset)),
-                    index,
-                    "offset {offset}"
-                );
+                assert_eq!(tail.index_of_offset(Offset(offset)), index, "offset {offset}");
             }
         }
     }
@@ -372,10 +335,7 @@ mod tests {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut tail = Tail::new(Base::default());
-            let mut model = Model {
-                base: Base::default(),
-                entries: Vec::new(),
-            };
+            let mut model = Model { base: Base::default(), entries: Vec::new() };
             let (mut term, mut lsn) = (1, 0);
             for _ in 0..60 {
                 match rng.below(10) {
@@ -386,10 +346,7 @@ mod tests {
                             term: Term(term),
                             size: 64 + rng.below(200) as u32,
                             sum: rng.below(1 << 32) as u32,
-                            place: Place {
-                                lsn: Lsn(lsn),
-                                offset: 64,
-                            },
+                            place: Place { lsn: Lsn(lsn), offset: 64 },
                             first_offset: tail.next_offset(),
                             record_count: rng.below(4) as u32,
                         };
@@ -430,33 +387,21 @@ mod tests {
                 term: Term(1),
                 size: 64,
                 sum: 0,
-                place: Place {
-                    lsn: Lsn(lsn),
-                    offset: 64,
-                },
+                place: Place { lsn: Lsn(lsn), offset: 64 },
                 first_offset: Offset(0),
                 record_count: 0,
             });
         }
         // Blocks 1 and 2 were written again at 32768, which is durable; block 3 was not yet.
         for index in [1, 2] {
-            tail.set_place(
-                Index(index),
-                Place {
-                    lsn: Lsn(32_768),
-                    offset: 64,
-                },
-            );
+            tail.set_place(Index(index), Place { lsn: Lsn(32_768), offset: 64 });
             assert_eq!(tail.durable_index(Lsn(36_864)), Index(3));
         }
     }
 
     #[test]
     fn lookups_far_outside_find_nothing() {
-        let tail = Tail::new(Base {
-            index: Index(u64::MAX - 9),
-            ..Base::default()
-        });
+        let tail = Tail::new(Base { index: Index(u64::MAX - 9), ..Base::default() });
         assert_eq!(tail.entry(Index(0)), None);
         assert_eq!(tail.entry(Index(u64::MAX)), None);
         assert_eq!(tail.size_between(Index(0), Index(u64::MAX)), 0);

@@ -57,10 +57,7 @@ const POSITION_SHIFT: u32 = 20;
 
 impl Ticket {
     /// The lowest ticket of a step. The default means that the log has never had a transaction.
-    pub(crate) const LEAST: Self = Self {
-        token: 0,
-        counter: 1,
-    };
+    pub(crate) const LEAST: Self = Self { token: 0, counter: 1 };
 
     /// The counter from which a coordinator continues once `position` records of its own log are committed.
     #[doc(hidden)]
@@ -82,10 +79,7 @@ impl Ticket {
     }
 
     pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            token: bytes.try_get_u64_le().ok()?,
-            counter: bytes.try_get_u64_le().ok()?,
-        })
+        Some(Self { token: bytes.try_get_u64_le().ok()?, counter: bytes.try_get_u64_le().ok()? })
     }
 }
 
@@ -201,9 +195,7 @@ impl Stability {
         let stability = Self {
             stable_end: bytes.try_get_u64_le().ok()?,
             last_abort: take_offset(bytes)?,
-            open: (0..count)
-                .map(|_| OpenTransaction::decode(bytes))
-                .collect::<Option<_>>()?,
+            open: (0..count).map(|_| OpenTransaction::decode(bytes)).collect::<Option<_>>()?,
         };
         let size = (payload.len() - bytes.len()).next_multiple_of(Self::SIZE);
         (size <= payload.len()).then_some((stability, size))

@@ -21,10 +21,7 @@ impl Trims {
     /// Creates the state of a log that begins at `start`.
     #[must_use]
     pub fn new(start: Offset) -> Self {
-        Self {
-            start,
-            pending: VecDeque::new(),
-        }
+        Self { start, pending: VecDeque::new() }
     }
 
     /// The first offset that is served.
@@ -37,10 +34,7 @@ impl Trims {
     #[must_use]
     pub fn latest(&self) -> Offset {
         let pending = self.pending.iter().map(|(_, offset)| *offset);
-        pending
-            .chain([self.start])
-            .max()
-            .expect("the list includes the start")
+        pending.chain([self.start]).max().expect("the list includes the start")
     }
 
     /// Records a trim to `offset` at `index`. Call in log order.

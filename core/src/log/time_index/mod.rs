@@ -156,11 +156,7 @@ impl TimeSearch {
     #[must_use]
     pub fn new(offsets: Range<u64>, timestamp: i64, page_count: u64) -> Self {
         let distance = 2 * page_count.max(1);
-        Self {
-            mark: time_mark(timestamp),
-            candidates: vec![(offsets, distance)],
-            distance,
-        }
+        Self { mark: time_mark(timestamp), candidates: vec![(offsets, distance)], distance }
     }
 
     /// The records before `from` are scanned or trimmed.
@@ -184,10 +180,7 @@ impl TimeSearch {
         };
         let Some(index) = index.filter(|it| end - distance < it.end && it.end <= end) else {
             add(end - distance..end, u64::MAX);
-            return add(
-                start..end - distance,
-                distance.saturating_mul(BACKOFF_FACTOR),
-            );
+            return add(start..end - distance, distance.saturating_mul(BACKOFF_FACTOR));
         };
         add(index.end..end, (end - index.end).div_ceil(2));
         // The last range is one interval. Each other ends at an index block.

@@ -93,13 +93,10 @@ fn a_search_is_exact_with_any_times_leaders_and_missing_blocks() {
             true => rng.below(4000) as u32,
             false => offset,
         };
-        let mut log = Log::new(
-            [5000].into_iter().chain((1..2000).map(mark)).collect(),
-            |_| {
-                term += u64::from(rng.chance(400));
-                term * u64::from(term % 4 > 0)
-            },
-        );
+        let mut log = Log::new([5000].into_iter().chain((1..2000).map(mark)).collect(), |_| {
+            term += u64::from(rng.chance(400));
+            term * u64::from(term % 4 > 0)
+        });
         log.blocks.retain(|_, _| !rng.chance(8));
         for _ in 0..20 {
             let (from, mark) = (rng.below(2000), 2 + rng.below(4200) as u32);
@@ -121,11 +118,7 @@ fn only_ascending_ranges_below_the_block_are_valid() {
         }
         let is_valid =
             !starts.is_empty() && [&starts[..], &[10]].concat().is_sorted_by(|a, b| a < b);
-        assert_eq!(
-            TimeIndex::parse(&payload, 10).is_some(),
-            is_valid,
-            "{starts:?}"
-        );
+        assert_eq!(TimeIndex::parse(&payload, 10).is_some(), is_valid, "{starts:?}");
         payload.push(0);
         assert!(TimeIndex::parse(&payload, 10).is_none());
     }

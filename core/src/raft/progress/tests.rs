@@ -7,10 +7,7 @@ const T: Timeouts = Timeouts::DEFAULT;
 const MEGABYTE: u64 = 1 << 20;
 
 fn block(index: u64) -> BlockId {
-    BlockId {
-        index: Index(index),
-        term: Term(1),
-    }
+    BlockId { index: Index(index), term: Term(1) }
 }
 
 fn replicating(through: u64) -> Progress {
@@ -40,10 +37,7 @@ fn a_rejection_below_the_match_index_is_stale() {
     assert_eq!(progress.state(), State::Replicate);
     assert!(progress.on_rejected(Nanos(2), Index(5), Index(2)));
     assert_eq!(progress.next(), Index(5), "never below the match index");
-    assert!(
-        !progress.on_rejected(Nanos(2), Index(5), Index(2)),
-        "a reply to another probe"
-    );
+    assert!(!progress.on_rejected(Nanos(2), Index(5), Index(2)), "a reply to another probe");
 }
 
 #[test]
@@ -92,11 +86,7 @@ fn timeouts_return_to_probing_with_backoff() {
     }
     assert_eq!(pauses, [1, 2, 4, 8, 16, 16, 16, 16]);
     progress.heard(now, &T);
-    assert_eq!(
-        progress.room(),
-        Some(PROBE_SIZE_MAX),
-        "a returned peer is probed at once"
-    );
+    assert_eq!(progress.room(), Some(PROBE_SIZE_MAX), "a returned peer is probed at once");
 }
 
 #[test]
@@ -127,10 +117,7 @@ fn a_large_window_is_resent_once_its_loss_is_confirmed() {
     assert!(progress.maybe_retransmit(now, &T));
     assert_eq!(progress.room(), None);
     assert!(progress.on_rejected(now, Index(2), Index(2)));
-    assert_eq!(
-        (progress.room(), progress.next()),
-        (Some(PROBE_SIZE_MAX), Index(2))
-    );
+    assert_eq!((progress.room(), progress.next()), (Some(PROBE_SIZE_MAX), Index(2)));
 }
 
 #[test]
@@ -190,10 +177,7 @@ fn a_reconnection_resets_the_backoff() {
     let now = progress.progress_at;
     progress.heard_at = now;
     progress.heard(now, &T);
-    assert_eq!(
-        progress.deadline(&T),
-        Some(now.after(Nanos(T.resend().0 * 16)))
-    );
+    assert_eq!(progress.deadline(&T), Some(now.after(Nanos(T.resend().0 * 16))));
     progress.reconnected(now);
     // The read of the blocks that the follower needs fails.
     progress.state = State::CatchUp { probing: true };
@@ -251,26 +235,16 @@ fn a_referred_peer_is_sent_nothing_until_its_referral_ends() {
     assert_eq!(progress.room(), None);
     assert!(!progress.missed(Index(41)));
     assert!(progress.maybe_match(Nanos(3), Index(90)));
-    assert_eq!(
-        (progress.state(), progress.next()),
-        (State::Replicate, Index(91))
-    );
+    assert_eq!((progress.state(), progress.next()), (State::Replicate, Index(91)));
     let mut progress = referred();
     progress.maybe_match(Nanos(7), Index(40));
     let deadline = Nanos(7).after(REFERRAL_TIMEOUT);
     assert_eq!(progress.deadline(&T), Some(deadline));
     assert!(progress.maybe_retransmit(deadline, &T));
-    assert_eq!(
-        progress.next(),
-        Index(41),
-        "acknowledged blocks are not resent"
-    );
+    assert_eq!(progress.next(), Index(41), "acknowledged blocks are not resent");
     let mut progress = referred();
     progress.referral_ended(Nanos(9));
-    assert_eq!(
-        (progress.state(), progress.next()),
-        (State::Probe { sent: false }, Index(4))
-    );
+    assert_eq!((progress.state(), progress.next()), (State::Probe { sent: false }, Index(4)));
 }
 
 #[test]
@@ -281,10 +255,7 @@ fn only_a_matching_peer_is_referred() {
     let mut progress = replicating(5);
     progress.become_probe(Nanos(1));
     progress.become_catch_up();
-    assert!(
-        progress.may_be_referred(),
-        "the first block is acknowledged"
-    );
+    assert!(progress.may_be_referred(), "the first block is acknowledged");
     progress.maybe_match(Nanos(2), Index(7));
     progress.referred(Nanos(2), Index(6));
     assert_eq!(progress.state(), State::Replicate);
@@ -298,10 +269,7 @@ fn a_missed_message_turns_into_a_chunk() {
     assert!(!progress.awaits_chunk());
     progress.caught_up(Nanos(1), block(9), 1000);
     assert!(progress.awaits_chunk());
-    assert_eq!(
-        (progress.state(), progress.next()),
-        (State::Replicate, Index(10))
-    );
+    assert_eq!((progress.state(), progress.next()), (State::Replicate, Index(10)));
 }
 
 #[test]

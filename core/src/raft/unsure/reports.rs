@@ -51,10 +51,8 @@ impl Raft {
         {
             return;
         }
-        let is_in_scope = self
-            .recovery
-            .as_ref()
-            .is_some_and(|recovery| recovery.scope.contains(from));
+        let is_in_scope =
+            self.recovery.as_ref().is_some_and(|recovery| recovery.scope.contains(from));
         let term = report.term;
         if term > self.hard.term && (is_in_scope || self.admits_member(from)) {
             self.become_follower(HardState { term, vote: None }, None, out);
@@ -75,9 +73,7 @@ impl Raft {
             return false;
         }
         let (me, own) = (self.config.me, self.configuration_report());
-        self.recovery
-            .as_mut()
-            .is_some_and(|recovery| recovery.update_scope(me, own))
+        self.recovery.as_mut().is_some_and(|recovery| recovery.update_scope(me, own))
     }
 
     pub(in crate::raft) fn request_outside_report(&mut self, node: NodeId, out: &mut Outbox) {
@@ -105,25 +101,15 @@ impl Raft {
             return;
         };
         let logs = recovery.reports.iter().map(|(node, report)| {
-            (
-                (report.last_term, report.last_index),
-                recovery.scope.is_voter(*node),
-                *node,
-            )
+            ((report.last_term, report.last_index), recovery.scope.is_voter(*node), *node)
         });
         if let Some((end, false, to)) = logs.max()
             && end > self.log_end()
             && self.leader.is_none()
             && self.goes_on_with_loss()
         {
-            let message = Message::TimeoutNow {
-                term: self.hard.term,
-            };
-            out.list.push(Output::Send {
-                to,
-                message,
-                after: After::Now,
-            });
+            let message = Message::TimeoutNow { term: self.hard.term };
+            out.list.push(Output::Send { to, message, after: After::Now });
         }
     }
 
@@ -136,8 +122,7 @@ impl Raft {
         for to in recovery.scope.others(self.config.me) {
             self.send_report(to, number, false, out);
         }
-        self.timers
-            .set(Timer::Report, self.now.after(self.timeouts.election));
+        self.timers.set(Timer::Report, self.now.after(self.timeouts.election));
     }
 
     fn send_report(&self, to: NodeId, number: u64, is_reply: bool, out: &mut Outbox) {
@@ -153,11 +138,7 @@ impl Raft {
         };
         // The receiver relies on the term, so it must be durable.
         let after = self.hard_pending.map_or(After::Now, After::Stored);
-        out.list.push(Output::Send {
-            to,
-            message: Message::StateReport(report),
-            after,
-        });
+        out.list.push(Output::Send { to, message: Message::StateReport(report), after });
     }
 
     pub(in crate::raft) fn on_state_report(

@@ -21,22 +21,13 @@ pub enum Cause {
 
 impl Cause {
     /// In the order of their codes.
-    pub const ALL: [Self; 4] = [
-        Self::OwnSegments,
-        Self::FollowerSegments,
-        Self::JournalFull,
-        Self::Uncommitted,
-    ];
+    pub const ALL: [Self; 4] =
+        [Self::OwnSegments, Self::FollowerSegments, Self::JournalFull, Self::Uncommitted];
 
     /// Its name in metrics and JSON.
     #[must_use]
     pub fn word(self) -> &'static str {
-        [
-            "own_segments",
-            "follower_segments",
-            "journal_full",
-            "uncommitted",
-        ][self.position()]
+        ["own_segments", "follower_segments", "journal_full", "uncommitted"][self.position()]
     }
 
     fn position(self) -> usize {

@@ -41,10 +41,7 @@ impl Base {
     }
 
     pub(crate) fn link(&self) -> BlockRef {
-        BlockRef {
-            index: self.index,
-            sum: self.sum,
-        }
+        BlockRef { index: self.index, sum: self.sum }
     }
 }
 
@@ -61,12 +58,7 @@ pub(crate) struct BlockRange {
 
 impl BlockRange {
     pub(crate) fn through(last: BlockRef, first: Index, previous_sum: Option<u32>) -> Self {
-        Self {
-            first,
-            last: last.index,
-            previous_sum,
-            sum: last.sum,
-        }
+        Self { first, last: last.index, previous_sum, sum: last.sum }
     }
 
     /// Validates a peer's reply, which must be a non-empty prefix of this range.
@@ -190,10 +182,6 @@ pub(crate) fn have_all_failed(
     failures: &[(NodeId, FetchFailure)],
     is_final: impl Fn(&FetchFailure) -> bool,
 ) -> bool {
-    let has_failed = |peer| {
-        failures
-            .iter()
-            .any(|(node, why)| *node == peer && is_final(why))
-    };
+    let has_failed = |peer| failures.iter().any(|(node, why)| *node == peer && is_final(why));
     sources.all(has_failed)
 }

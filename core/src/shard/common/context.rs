@@ -76,9 +76,8 @@ impl Context {
 
     pub(crate) fn set_date(&mut self, date: UnixSeconds) {
         (self.date, self.dated_at) = (date, self.now);
-        let correction = self
-            .time()
-            .map_or(0, |own| self.clocks.correction_by_peers(self.now, own));
+        let correction =
+            self.time().map_or(0, |own| self.clocks.correction_by_peers(self.now, own));
         self.agreed_date = UnixSeconds(date.0.saturating_add_signed(correction));
     }
 
@@ -90,8 +89,7 @@ impl Context {
 
     /// See [`Clocks::offset`].
     pub(crate) fn clock_offset(&self) -> i64 {
-        self.time()
-            .map_or(0, |own| self.clocks.offset(self.now, own))
+        self.time().map_or(0, |own| self.clocks.offset(self.now, own))
     }
 
     /// How far the event loop is behind its deadline.
@@ -109,11 +107,7 @@ impl Context {
     }
 
     pub(crate) fn reply_frame(&mut self, connection: ConnectionId, frame: Outgoing) {
-        self.effects.push(Effect::Reply {
-            connection,
-            frame,
-            or_busy: None,
-        });
+        self.effects.push(Effect::Reply { connection, frame, or_busy: None });
     }
 
     pub(crate) fn ask(&mut self, request: Request) {

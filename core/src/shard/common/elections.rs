@@ -85,10 +85,7 @@ pub(crate) struct Elections {
 
 impl Elections {
     pub(crate) fn new() -> Self {
-        Self {
-            counts: Default::default(),
-            recent: VecDeque::with_capacity(RECENT_COUNT_MAX),
-        }
+        Self { counts: Default::default(), recent: VecDeque::with_capacity(RECENT_COUNT_MAX) }
     }
 
     pub(crate) fn on_won(&mut self, now: Nanos, group: GroupId, term: Term, loss: Option<Loss>) {

@@ -40,10 +40,7 @@ impl Encoder {
     }
 
     pub(crate) fn frame_v2(&self, message: &v2::Message) -> Outgoing {
-        Outgoing {
-            head: message.frame(self.tag),
-            payload: InlineVec::new(),
-        }
+        Outgoing { head: message.frame(self.tag), payload: InlineVec::new() }
     }
 
     /// Followers that are up to date get the same frame, which is encoded once.
@@ -69,24 +66,14 @@ impl Encoder {
         payload: InlineVec<Bytes>,
     ) -> Outgoing {
         let size: usize = payload.iter().map(Bytes::len).sum();
-        assert!(
-            size.is_multiple_of(FRAME_ALIGN),
-            "blocks are padded, so no padding follows them"
-        );
+        assert!(size.is_multiple_of(FRAME_ALIGN), "blocks are padded, so no padding follows them");
         if self.buffer.capacity() < BUFFER_SIZE / 8 {
             // The buffer is reused if no frame refers to it.
             self.last = None;
             self.buffer.reserve(BUFFER_SIZE);
         }
-        let claim = PayloadClaim {
-            size: u32::try_from(size).expect("bounded by limits"),
-            sum: 0,
-        };
-        self.writer
-            .write_with_payload(body, claim, &mut self.buffer);
-        Outgoing {
-            head: self.buffer.split().freeze(),
-            payload,
-        }
+        let claim = PayloadClaim { size: u32::try_from(size).expect("bounded by limits"), sum: 0 };
+        self.writer.write_with_payload(body, claim, &mut self.buffer);
+        Outgoing { head: self.buffer.split().freeze(), payload }
     }
 }

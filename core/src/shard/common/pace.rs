@@ -141,8 +141,7 @@ impl Pace {
         if self.limit().is_none() || size >= 2 * room {
             return u64::MAX;
         }
-        self.rate
-            .max(scale(self.journal_rate(), 2 * room + 4 * size, room))
+        self.rate.max(scale(self.journal_rate(), 2 * room + 4 * size, room))
     }
 
     /// The size of one write at such a rate.
@@ -169,9 +168,7 @@ impl Pace {
         if self.is_behind {
             return waiting_count.min(2);
         }
-        (waiting_count as u64 * self.rate)
-            .div_ceil(2 * RATE_MIN)
-            .min(waiting_count as u64) as usize
+        (waiting_count as u64 * self.rate).div_ceil(2 * RATE_MIN).min(waiting_count as u64) as usize
     }
 
     /// The pause after such reads have taken `span`.

@@ -16,11 +16,7 @@ struct Counts {
 
 impl Counts {
     fn new() -> Self {
-        Self {
-            buckets: Box::new([0; BUCKET_COUNT]),
-            total: 0,
-            highest: 0,
-        }
+        Self { buckets: Box::new([0; BUCKET_COUNT]), total: 0, highest: 0 }
     }
 
     fn clear(&mut self) {
@@ -43,11 +39,7 @@ pub(super) fn bucket_of(value: u64) -> usize {
 fn top_of(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     let (doubling, within) = (bucket / 8, bucket % 8);
-    if doubling == 0 {
-        within
-    } else {
-        ((9 + within) << (doubling - 1)) - 1
-    }
+    if doubling == 0 { within } else { ((9 + within) << (doubling - 1)) - 1 }
 }
 
 #[derive(Debug)]
@@ -58,10 +50,7 @@ pub(crate) struct Samples {
 
 impl Samples {
     pub(crate) fn new() -> Self {
-        Self {
-            current: Counts::new(),
-            previous: Counts::new(),
-        }
+        Self { current: Counts::new(), previous: Counts::new() }
     }
 
     pub(crate) fn record(&mut self, value: Nanos) {
@@ -119,10 +108,7 @@ mod tests {
             }
             if bucket + 1 < BUCKET_COUNT {
                 let top = top_of(bucket);
-                assert!(
-                    top >= value && top <= value + value / 8,
-                    "{value} in {bucket}: {top}"
-                );
+                assert!(top >= value && top <= value + value / 8, "{value} in {bucket}: {top}");
             }
         }
         assert_eq!(bucket_of(u64::MAX), BUCKET_COUNT - 1);

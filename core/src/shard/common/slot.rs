@@ -11,10 +11,7 @@ pub(crate) struct Slot {
 #[cfg(test)]
 impl Slot {
     pub(crate) const fn at(index: u32) -> Self {
-        Self {
-            index,
-            generation: 0,
-        }
+        Self { index, generation: 0 }
     }
 }
 
@@ -30,28 +27,18 @@ pub(crate) struct SlotMap<T> {
 
 impl<T> Default for SlotMap<T> {
     fn default() -> Self {
-        Self {
-            entries: Vec::new(),
-            len: 0,
-            first_free: 0,
-            generation: 0,
-        }
+        Self { entries: Vec::new(), len: 0, first_free: 0, generation: 0 }
     }
 }
 
 impl<T> SlotMap<T> {
     /// Stores a value under a new slot.
     pub(crate) fn allocate(&mut self, value: T) -> Slot {
-        let used = self.entries[self.first_free..]
-            .iter()
-            .take_while(|it| it.is_some());
+        let used = self.entries[self.first_free..].iter().take_while(|it| it.is_some());
         let index = self.first_free + used.count();
         self.first_free = index + 1;
         self.generation = self.generation.wrapping_add(1);
-        let slot = Slot {
-            index: index as u32,
-            generation: self.generation,
-        };
+        let slot = Slot { index: index as u32, generation: self.generation };
         self.insert(slot, value);
         slot
     }
@@ -181,10 +168,7 @@ impl SlotSet {
         }
         let index = at * 64 + mask.trailing_zeros() as usize;
         cursor.0 = index + 1;
-        Some(Slot {
-            index: index as u32,
-            generation: self.generations[index],
-        })
+        Some(Slot { index: index as u32, generation: self.generations[index] })
     }
 }
 

@@ -18,10 +18,7 @@ pub(super) struct ClockLink {
 impl PeersState {
     /// Once its connection has closed, a peer may come back with an older release.
     pub(crate) fn speaks_v5(&self, peer: NodeId) -> bool {
-        let party = self
-            .clock_links
-            .get(&peer)
-            .and_then(|it| self.party(it.connection));
+        let party = self.clock_links.get(&peer).and_then(|it| self.party(it.connection));
         matches!(party, Some(Party::Peer(..))) && self.liveness.is_connected(peer)
     }
 }
@@ -38,13 +35,7 @@ impl Peers<'_> {
         let reading = if version < v2::VERSION_5 {
             Reading::Unsupported
         } else if lane == Lane::Control {
-            self.peers.clock_links.insert(
-                peer,
-                ClockLink {
-                    connection,
-                    echo: 0,
-                },
-            );
+            self.peers.clock_links.insert(peer, ClockLink { connection, echo: 0 });
             Reading::Awaited
         } else {
             return;
@@ -57,13 +48,8 @@ impl Peers<'_> {
     /// Sends the periodic report to every peer.
     pub(crate) fn report_clocks(&mut self, mut aged: BTreeMap<NodeId, Vec<Aged>>) {
         let nodes = self.peers.nodes.clone();
-        self.cx
-            .clocks
-            .0
-            .retain(|it, _| nodes.binary_search(it).is_ok());
-        self.peers
-            .clock_links
-            .retain(|it, _| nodes.binary_search(it).is_ok());
+        self.cx.clocks.0.retain(|it, _| nodes.binary_search(it).is_ok());
+        self.peers.clock_links.retain(|it, _| nodes.binary_search(it).is_ok());
         self.peers.has_clock_news |= !nodes.is_empty();
         for peer in nodes {
             self.report_clock(peer, aged.remove(&peer).unwrap_or_default());
@@ -77,12 +63,7 @@ impl Peers<'_> {
             && (time > 0 || !aged.is_empty())
         {
             aged.truncate(AGED_COUNT_MAX);
-            let report = ClockReport {
-                time,
-                sent_at: self.cx.now.0,
-                echo,
-                aged,
-            };
+            let report = ClockReport { time, sent_at: self.cx.now.0, echo, aged };
             let frame = self.cx.encoder.frame_v2(&v2::Message::ClockReport(report));
             self.cx.send(peer, Lane::Control, frame);
         }
@@ -108,17 +89,11 @@ impl Peers<'_> {
     pub(crate) fn clock_alarm(&self) -> Option<String> {
         let offset = self.cx.clock_offset();
         let millis = Some(offset.unsigned_abs()).filter(|it| *it >= SKEW_MAX_MS)?;
-        let units = [
-            (86_400_000, "days"),
-            (3_600_000, "hours"),
-            (60_000, "minutes"),
-            (1_000, "seconds"),
-        ];
+        let units =
+            [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];
         let (size, unit) = units.into_iter().find(|it| millis >= 2 * it.0)?;
-        let (count, side) = (
-            (millis + size / 2) / size,
-            if offset > 0 { "ahead of" } else { "behind" },
-        );
+        let (count, side) =
+            ((millis + size / 2) / size, if offset > 0 { "ahead of" } else { "behind" });
         Some(format!(
             "this node's clock is about {count} {unit} {side} its peers'; check time synchronisation"
         ))

@@ -39,10 +39,7 @@ pub(super) struct Knowledge {
 
 impl Knowledge {
     pub(super) fn new(identity: u64) -> Self {
-        Self {
-            identity,
-            ..Self::default()
-        }
+        Self { identity, ..Self::default() }
     }
 
     /// Refuses a peer of another cluster.
@@ -89,12 +86,7 @@ impl Peers<'_> {
     pub(crate) fn state_frame(&mut self) -> Bytes {
         match self.peers.cluster_state() {
             state if state == ClusterState::default() => Bytes::new(),
-            state => {
-                self.cx
-                    .encoder
-                    .frame_v2(&v2::Message::ClusterState(state))
-                    .head
-            }
+            state => self.cx.encoder.frame_v2(&v2::Message::ClusterState(state)).head,
         }
     }
 
@@ -145,10 +137,7 @@ impl Peers<'_> {
                 }
                 self.peers.cluster.peers.insert(peer, state.identity);
                 // A node takes its identity only from the catalog.
-                self.learn(ClusterState {
-                    identity: 0,
-                    ..state
-                });
+                self.learn(ClusterState { identity: 0, ..state });
             }
             Some(Party::Client | Party::Refused) => {}
         }
@@ -157,12 +146,7 @@ impl Peers<'_> {
     /// A restored node that has met a peer with an identity joins that peer. It then ignores the peers
     /// without one, which may be founding a second restore of the same backup.
     fn update_ignored(&mut self) {
-        let Knowledge {
-            identity,
-            peers,
-            ignored,
-            ..
-        } = &mut self.peers.cluster;
+        let Knowledge { identity, peers, ignored, .. } = &mut self.peers.cluster;
         let is_joining =
             *identity == 0 && self.cx.topology.awaits_epoch() && peers.values().any(|it| *it > 0);
         let others = (peers.iter())

@@ -45,9 +45,7 @@ impl Peers<'_> {
             return hello;
         };
         let expect = self.cx.encoder.frame_v2(&v2::Message::Expect(expect));
-        [hello, self.state_frame_for((peer, lane)), expect.head]
-            .concat()
-            .into()
+        [hello, self.state_frame_for((peer, lane)), expect.head].concat().into()
     }
 
     pub(crate) fn on_first_message(
@@ -62,10 +60,7 @@ impl Peers<'_> {
         let hello = Hello::owned(hello).expect("the body is validated");
         let version = match self.peers.handshake.take_held(connection) {
             Some(_) => Err((RefusedReason::HelloMisplaced, "duplicate Hello".to_owned())),
-            None => self
-                .peers
-                .handshake
-                .negotiate(&hello, self.cx.topology.level),
+            None => self.peers.handshake.negotiate(&hello, self.cx.topology.level),
         };
         match version {
             Ok(v2::VERSION..) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
@@ -97,21 +92,13 @@ impl Peers<'_> {
         version: u8,
         is_gone: bool,
     ) {
-        let state = self
-            .peers
-            .cluster
-            .pending
-            .remove(&connection)
-            .unwrap_or_default();
+        let state = self.peers.cluster.pending.remove(&connection).unwrap_or_default();
         let claim = Claim {
             cluster: ClusterId(u128::from_le_bytes(hello.cluster)),
             node: NodeId(hello.node),
             lane: Lane::from_code(hello.lane),
         };
-        match self
-            .peers
-            .sessions
-            .open(connection, claim, self.cx.config.cluster, &self.peers.nodes)
+        match self.peers.sessions.open(connection, claim, self.cx.config.cluster, &self.peers.nodes)
         {
             Ok(Party::Client) if is_gone || self.peers.is_excluded => {
                 self.refuse(connection, RefusedReason::Stopping, SHUTTING_DOWN);
@@ -133,9 +120,7 @@ impl Peers<'_> {
                 self.peers.handshake.on_accepted(node, expect);
                 self.on_cluster_state(connection, state);
                 if version >= v2::VERSION {
-                    let accept = v2::Message::Accept(v2::Accept {
-                        node: self.cx.config.me.0,
-                    });
+                    let accept = v2::Message::Accept(v2::Accept { node: self.cx.config.me.0 });
                     let frame = self.cx.encoder.frame_v2(&accept);
                     self.cx.reply_frame(connection, frame);
                 }
@@ -206,10 +191,7 @@ impl Peers<'_> {
         if self.peers.sessions.gate(connection).is_none() {
             return;
         }
-        let body = Refused {
-            reason: reason.code(),
-            detail: detail.as_bytes().to_vec(),
-        };
+        let body = Refused { reason: reason.code(), detail: detail.as_bytes().to_vec() };
         self.cx.reply(connection, &body);
         self.cx.effects.push(Effect::Close(connection));
         self.detach(connection);

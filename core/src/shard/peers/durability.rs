@@ -132,9 +132,7 @@ impl Peers<'_> {
             Message::VoteReply(body) => (body.durable_through, false),
             _ => return,
         };
-        self.peers
-            .reports
-            .note(from, Lsn(through.to_native()), is_reset);
+        self.peers.reports.note(from, Lsn(through.to_native()), is_reset);
     }
 }
 
@@ -149,13 +147,7 @@ mod tests {
             reports.set_peers(&[NodeId(2)]);
             steps.map(|(at, is_unmet)| reports.awaits_reports(Nanos::from_millis(at), |_| is_unmet))
         };
-        assert_eq!(
-            waits([(0, true), (2_999, true), (3_000, true)]),
-            [true, true, false]
-        );
-        assert_eq!(
-            waits([(0, false), (500, false), (600, true)]),
-            [true, false, false]
-        );
+        assert_eq!(waits([(0, true), (2_999, true), (3_000, true)]), [true, true, false]);
+        assert_eq!(waits([(0, false), (500, false), (600, true)]), [true, false, false]);
     }
 }

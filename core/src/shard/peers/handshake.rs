@@ -61,11 +61,7 @@ impl Handshake {
             checksum.update(&[0]);
         }
 
-        let shard_count = if config.voters.is_empty() {
-            0
-        } else {
-            placement.shard_count()
-        };
+        let shard_count = if config.voters.is_empty() { 0 } else { placement.shard_count() };
         Self {
             version_max,
             founders: config.voters.iter().map(|voter| voter.id).collect(),
@@ -100,11 +96,7 @@ impl Handshake {
 
     /// The newest wire version that both ends speak.
     pub(super) fn negotiate(&self, hello: &Hello, level: Level) -> Result<u8, Rejection> {
-        let lane = if hello.node == 0 {
-            Lane::Client
-        } else {
-            Lane::Control
-        };
+        let lane = if hello.node == 0 { Lane::Client } else { Lane::Control };
         let (min, max) = self.versions(lane, level);
         let version = max.min(hello.version_max);
         if version >= min.max(hello.version_min) {
@@ -161,12 +153,7 @@ impl Handshake {
         hello: &Hello,
         expect: &Expect,
     ) -> Result<(), Rejection> {
-        let Context {
-            now,
-            config,
-            topology,
-            ..
-        } = cx;
+        let Context { now, config, topology, .. } = cx;
         let from = NodeId(hello.node);
         let is_member = |node| topology.nodes.contains_key(&node);
         // The caller retries after this code, and raises no alarm.
@@ -271,10 +258,8 @@ impl Handshake {
 
     /// The peers that were recently refused for their configuration, and why.
     pub(super) fn mismatches(&self, now: Nanos) -> impl Iterator<Item = (NodeId, &str)> {
-        let recent = self
-            .mismatches
-            .iter()
-            .filter(move |(_, (at, _))| now.since(*at) < MISMATCH_TTL);
+        let recent =
+            self.mismatches.iter().filter(move |(_, (at, _))| now.since(*at) < MISMATCH_TTL);
         recent.map(|(peer, (_, why))| (*peer, why.as_str()))
     }
 

@@ -102,10 +102,7 @@ impl PeerLink {
         }
         let usual = timeout.max(Nanos(2 * self.interval.0));
         if self.heard_at.is_some() && (usual..=OUTAGE_MAX).contains(&now.since(self.last_seen)) {
-            self.outage = Some(Outage {
-                from: self.last_seen,
-                until: now,
-            });
+            self.outage = Some(Outage { from: self.last_seen, until: now });
         }
         (self.last_seen, self.challenge) = (now, None);
     }
@@ -287,26 +284,16 @@ impl Liveness {
 
     pub(crate) fn on_heartbeat(&mut self, now: Nanos, peer: NodeId, timings: PeerTimings) {
         if let Some(link) = self.link(peer) {
-            let Pace {
-                shortest: election,
-                interval,
-                measured,
-                is_measured,
-                ..
-            } = link.pace;
+            let Pace { shortest: election, interval, measured, is_measured, .. } = link.pace;
             link.on_activity(now, measured);
             if let Some((heard_at, sent_at)) = link.heard_at.replace((now, timings.sent_at)) {
                 // An outage must not raise the timeout for the next one. A slower link shows in the
                 // RTT, and pre-votes are harmless meanwhile.
                 let delay = Nanos(now.since(heard_at).0.saturating_sub(link.interval.0));
                 if delay <= measured {
-                    let sender_delay = timings
-                        .sent_at
-                        .since(sent_at)
-                        .since(link.interval)
-                        .min(delay);
-                    link.delays
-                        .record(link.without_retransmissions(delay).max(sender_delay));
+                    let sender_delay =
+                        timings.sent_at.since(sent_at).since(link.interval).min(delay);
+                    link.delays.record(link.without_retransmissions(delay).max(sender_delay));
                 }
             }
             link.interval = Nanos(timings.interval.0.min(ELECTION_MAX.0));
@@ -388,10 +375,8 @@ impl Liveness {
     pub(crate) fn take_link_due(&mut self, now: Nanos, peer: NodeId, has_beats: bool) -> bool {
         let next_round = self.heartbeat_at;
         let link = self.link(peer).expect("the peer is linked");
-        let is_due = has_beats
-            || link
-                .sent_at
-                .is_none_or(|at| at.after(link.pace.interval) <= next_round);
+        let is_due =
+            has_beats || link.sent_at.is_none_or(|at| at.after(link.pace.interval) <= next_round);
         if is_due {
             link.on_heartbeat_sent(now);
         }
@@ -403,10 +388,7 @@ impl Liveness {
     }
 
     pub(crate) fn deadline(&self) -> Nanos {
-        let links = self
-            .links
-            .values()
-            .flat_map(|link| [link.losses.deadline(), link.challenge]);
+        let links = self.links.values().flat_map(|link| [link.losses.deadline(), link.challenge]);
         links.flatten().fold(self.heartbeat_at, Nanos::min)
     }
 

@@ -35,10 +35,8 @@ fn welcome(config: &Config, topology: &Topology) -> Welcome {
         let founder = config.voters.iter().position(|it| it.id.0 == node.id);
         (founder.unwrap_or(usize::MAX), node.name.clone())
     });
-    let logs = user_logs(topology).map(|(group, log)| LogName {
-        group: group.0,
-        name: log.name.clone().into(),
-    });
+    let logs = user_logs(topology)
+        .map(|(group, log)| LogName { group: group.0, name: log.name.clone().into() });
     Welcome {
         cluster: config.cluster.0.to_le_bytes(),
         node: config.me.0,
@@ -70,24 +68,17 @@ fn settings(config: &Config, topology: &Topology) -> v2::Message {
 impl Peers<'_> {
     pub(crate) fn send_metadata(&mut self, connection: ConnectionId, version: u8) {
         let state = (version >= v2::VERSION_5).then(|| self.state_frame());
-        let Metadata {
-            current,
-            subscribers,
-            ..
-        } = &mut self.peers.metadata;
+        let Metadata { current, subscribers, .. } = &mut self.peers.metadata;
         let (config, topology) = (&self.cx.config, &self.cx.topology);
         let (settings, welcome) =
             current.get_or_insert_with(|| (settings(config, topology), welcome(config, topology)));
         let mut frame = self.cx.encoder.frame(welcome);
         if version >= v2::VERSION {
             subscribers.insert(connection);
-            frame.head = [
-                state.unwrap_or_default(),
-                self.cx.encoder.frame_v2(settings).head,
-                frame.head,
-            ]
-            .concat()
-            .into();
+            frame.head =
+                [state.unwrap_or_default(), self.cx.encoder.frame_v2(settings).head, frame.head]
+                    .concat()
+                    .into();
         }
         self.cx.reply_frame(connection, frame);
     }
@@ -103,9 +94,8 @@ impl Peers<'_> {
         {
             return;
         }
-        let frame = self.cx.encoder.frame_v2(&v2::Message::Changed(Changed {
-            revision: new.revision,
-        }));
+        let frame =
+            self.cx.encoder.frame_v2(&v2::Message::Changed(Changed { revision: new.revision }));
         for connection in &self.peers.metadata.subscribers {
             self.cx.reply_frame(*connection, frame.clone());
         }

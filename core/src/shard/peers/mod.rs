@@ -235,15 +235,11 @@ impl Peers<'_> {
     pub(super) fn update_links(&mut self) {
         let (topology, me) = (&self.cx.topology, self.cx.config.me);
         let is_member = |node: &NodeId| topology.nodes.contains_key(node);
-        let logs = topology
-            .logs_of(me, self.cx.config.shard)
-            .filter(|_| is_member(&me));
+        let logs = topology.logs_of(me, self.cx.config.shard).filter(|_| is_member(&me));
         let mut holders = BTreeSet::new();
         logs.for_each(|(_, log)| holders.extend(&log.holders));
-        let nodes: Vec<NodeId> = holders
-            .into_iter()
-            .filter(|node| *node != me && is_member(node))
-            .collect();
+        let nodes: Vec<NodeId> =
+            holders.into_iter().filter(|node| *node != me && is_member(node)).collect();
         self.peers.identities.set_peers(&nodes);
         if nodes != self.peers.nodes {
             self.peers.liveness.set_peers(self.cx.now, &nodes);
@@ -260,20 +256,13 @@ impl Peers<'_> {
         if self.cx.peer_fault_count > self.peers.faults.0 {
             self.peers.faults = (self.cx.peer_fault_count, now.after(FAULT_TTL));
         }
-        let PeersState {
-            liveness,
-            nodes,
-            handshake,
-            ..
-        } = &mut *self.peers;
+        let PeersState { liveness, nodes, handshake, .. } = &mut *self.peers;
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
             liveness.review_outages(now, self.replicas.term_changed_at);
             self.replicas.quiescence.may_wait = nodes.iter().all(|it| handshake.speaks_v2(*it));
             for peer in nodes {
-                self.replicas
-                    .quiescence
-                    .set_timeout(*peer, liveness.pace(*peer).shortest);
+                self.replicas.quiescence.set_timeout(*peer, liveness.pace(*peer).shortest);
             }
             groups.tune(liveness.tuning());
         }
@@ -284,9 +273,7 @@ impl Peers<'_> {
         let (topology, liveness) = (&self.cx.topology, &self.peers.liveness);
         let (count, until) = self.peers.faults;
         if now < until {
-            alarms.push(format!(
-                "received {count} frames with damaged blocks from peers"
-            ));
+            alarms.push(format!("received {count} frames with damaged blocks from peers"));
         }
         let missing = Vec::from_iter(self.peers.missing_founders().map(|it| topology.name_of(it)));
         if !missing.is_empty() {
@@ -296,22 +283,14 @@ impl Peers<'_> {
             ));
         }
         let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));
-        alarms.extend(
-            self.peers
-                .identities
-                .refused(now)
-                .map(|(peer, why)| refuses(peer, why)),
-        );
+        alarms.extend(self.peers.identities.refused(now).map(|(peer, why)| refuses(peer, why)));
         for (peer, why) in self.peers.handshake.mismatches(now) {
             if liveness.refusals(now).all(|(other, _)| other != peer) {
                 alarms.push(refuses(peer, why));
             }
         }
         for (peer, why) in liveness.refusals(now) {
-            alarms.push(format!(
-                "{} refuses this node: {why}",
-                topology.name_of(peer)
-            ));
+            alarms.push(format!("{} refuses this node: {why}", topology.name_of(peer)));
         }
     }
 }

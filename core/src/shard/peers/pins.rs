@@ -80,12 +80,7 @@ impl Identities {
 
     /// The lowest LSN at which a later generation resumed the journal.
     pub(super) fn resumed_at(&self, life: u64) -> Option<Lsn> {
-        let lives = self
-            .file
-            .first()
-            .starts
-            .iter()
-            .zip(&self.file.first().beginnings);
+        let lives = self.file.first().starts.iter().zip(&self.file.first().beginnings);
         let later = lives.filter(|(start, _)| start.life > life);
         later.map(|(_, beginning)| *beginning).min()
     }
@@ -103,8 +98,7 @@ impl Identities {
 
     pub(super) fn on_stored(&mut self) {
         self.file.on_stored();
-        self.waiting
-            .retain(|_, change| !self.file.is_durable(*change));
+        self.waiting.retain(|_, change| !self.file.is_durable(*change));
     }
 
     /// Checks a peer's directory against its pin, and updates the pin.
@@ -129,10 +123,7 @@ impl Identities {
         let pin = Pin {
             node,
             incarnation: directory.incarnation,
-            start: Start {
-                life: directory.life,
-                number,
-            },
+            start: Start { life: directory.life, number },
         };
         if known != Some(pin) {
             self.waiting.insert(node, self.file.set_pin(pin));
@@ -216,15 +207,9 @@ mod tests {
     #[test]
     fn a_peer_must_continue_its_pinned_directory() {
         let mut known = known(&[], 1);
-        assert_eq!(
-            known.verify(NOW, PEER, &directory(7, &[11, 12])),
-            Ok(()),
-            "first contact"
-        );
+        assert_eq!(known.verify(NOW, PEER, &directory(7, &[11, 12])), Ok(()), "first contact");
         let reason = |known: &mut Identities, directory: &Directory| {
-            known
-                .verify(NOW, PEER, directory)
-                .map_err(|(reason, _)| reason)
+            known.verify(NOW, PEER, directory).map_err(|(reason, _)| reason)
         };
         for (who, verdict) in [
             (directory(8, &[11, 12]), RefusedReason::WrongIncarnation),
@@ -248,10 +233,7 @@ mod tests {
         let many: Vec<u64> = (11..200).collect();
         let mut far = directory(7, &many);
         far.starts.truncate(START_COUNT_MAX);
-        assert_eq!(
-            reason(&mut known, &far),
-            Err(RefusedReason::CopiedDirectory)
-        );
+        assert_eq!(reason(&mut known, &far), Err(RefusedReason::CopiedDirectory));
     }
 
     #[test]
@@ -276,9 +258,7 @@ mod tests {
         assert!(!known.is_begun());
         write(&mut known, &mut file, 1);
         assert!(known.is_begun());
-        known
-            .verify(NOW, PEER, &directory(7, &[11]))
-            .expect("first contact");
+        known.verify(NOW, PEER, &directory(7, &[11])).expect("first contact");
         assert!(!known.is_pinned(PEER));
         // A crash now would forget the pin.
         let mut forgetful = self::known(&file, 101);
@@ -293,11 +273,7 @@ mod tests {
             let (life, starts) = next.starts();
             assert_eq!(
                 (life, starts[0], starts[1]),
-                (
-                    number - 100,
-                    number,
-                    if number == 102 { 100 } else { number - 1 }
-                )
+                (number - 100, number, if number == 102 { 100 } else { number - 1 })
             );
         }
     }

@@ -170,11 +170,7 @@ mod tests {
     const PEER: NodeId = NodeId(3);
 
     fn claim() -> Claim {
-        Claim {
-            cluster: CLUSTER,
-            node: PEER,
-            lane: Some(Lane::Control),
-        }
+        Claim { cluster: CLUSTER, node: PEER, lane: Some(Lane::Control) }
     }
 
     fn refusal(claim: Claim) -> RefusedReason {
@@ -189,11 +185,7 @@ mod tests {
         let mut sessions = Sessions::default();
         let peer = sessions.open(ConnectionId(1), claim(), CLUSTER, &[PEER]);
         assert_eq!(peer.expect("fits"), Party::Peer(PEER, Lane::Control));
-        let client = Claim {
-            cluster: ClusterId(0),
-            node: NodeId(0),
-            lane: Some(Lane::Client),
-        };
+        let client = Claim { cluster: ClusterId(0), node: NodeId(0), lane: Some(Lane::Client) };
         let client = sessions.open(ConnectionId(2), client, CLUSTER, &[PEER]);
         assert_eq!(client.expect("fits"), Party::Client);
         sessions.close(ConnectionId(1));
@@ -201,11 +193,7 @@ mod tests {
     }
 
     fn client() -> Claim {
-        Claim {
-            node: NodeId(0),
-            lane: Some(Lane::Client),
-            ..claim()
-        }
+        Claim { node: NodeId(0), lane: Some(Lane::Client), ..claim() }
     }
 
     #[test]
@@ -243,10 +231,7 @@ mod tests {
     fn a_peer_has_one_connection_for_each_lane() {
         let mut sessions = Sessions::default();
         let (old, other, new) = (ConnectionId(1), ConnectionId(2), ConnectionId(3));
-        let data = Claim {
-            lane: Some(Lane::Data),
-            ..claim()
-        };
+        let data = Claim { lane: Some(Lane::Data), ..claim() };
         for (id, claim) in [(old, claim()), (other, data), (new, claim())] {
             assert!(sessions.open(id, claim, CLUSTER, &[PEER]).is_ok());
         }
@@ -265,46 +250,19 @@ mod tests {
     #[test]
     fn each_rejection_has_its_own_reason() {
         assert_eq!(
-            refusal(Claim {
-                cluster: ClusterId(8),
-                ..claim()
-            }),
+            refusal(Claim { cluster: ClusterId(8), ..claim() }),
             RefusedReason::WrongCluster
         );
         assert_eq!(
-            refusal(Claim {
-                cluster: ClusterId(0),
-                ..claim()
-            }),
+            refusal(Claim { cluster: ClusterId(0), ..claim() }),
             RefusedReason::WrongCluster
         );
+        assert_eq!(refusal(Claim { node: NodeId(9), ..claim() }), RefusedReason::UnknownNode);
         assert_eq!(
-            refusal(Claim {
-                node: NodeId(9),
-                ..claim()
-            }),
-            RefusedReason::UnknownNode
-        );
-        assert_eq!(
-            refusal(Claim {
-                lane: Some(Lane::Client),
-                ..claim()
-            }),
+            refusal(Claim { lane: Some(Lane::Client), ..claim() }),
             RefusedReason::UnknownLane
         );
-        assert_eq!(
-            refusal(Claim {
-                lane: None,
-                ..claim()
-            }),
-            RefusedReason::UnknownLane
-        );
-        assert_eq!(
-            refusal(Claim {
-                node: NodeId(0),
-                ..claim()
-            }),
-            RefusedReason::UnknownLane
-        );
+        assert_eq!(refusal(Claim { lane: None, ..claim() }), RefusedReason::UnknownLane);
+        assert_eq!(refusal(Claim { node: NodeId(0), ..claim() }), RefusedReason::UnknownLane);
     }
 }

@@ -141,16 +141,12 @@ impl Reader<'_> {
     pub(super) fn start_fill(&mut self, slot: Slot, from: Offset) {
         let group = &self.replicas.groups[slot];
         let is_behind_damage =
-            self.reader
-                .fills
-                .damaged
-                .get(&slot)
-                .is_some_and(|(start, goal, at)| {
-                    from >= *goal
-                        && self.cx.now < at.after(DAMAGE_TTL)
-                        && self.needs_segment(slot, from)
-                        && group.segments().point_of_offset(from) == Some(*start)
-                });
+            self.reader.fills.damaged.get(&slot).is_some_and(|(start, goal, at)| {
+                from >= *goal
+                    && self.cx.now < at.after(DAMAGE_TTL)
+                    && self.needs_segment(slot, from)
+                    && group.segments().point_of_offset(from) == Some(*start)
+            });
         if is_behind_damage || from < group.trims().start() || self.has_cached(slot, from) {
             return self.finish_fill(slot, from, ReadResult::Absent);
         }
@@ -187,9 +183,7 @@ impl Reader<'_> {
         let fill = self.reader.fills.all.remove(&(slot, from));
         let fill = fill.expect("a fill ends once");
         if fill.is_sequential {
-            self.reader
-                .ahead
-                .on_finished(self.cx.now, &mut self.cx.pace);
+            self.reader.ahead.on_finished(self.cx.now, &mut self.cx.pace);
         }
         fill
     }
@@ -202,20 +196,15 @@ impl Reader<'_> {
         if matches!(&result, ReadResult::Corrupt(it) if matches!(it.source, Source::Segment { .. }))
             && let Some(point) = group.segments().point_of_offset(from)
         {
-            self.reader
-                .fills
-                .damaged
-                .insert(slot, (point, from, self.cx.now));
+            self.reader.fills.damaged.insert(slot, (point, from, self.cx.now));
         }
         let mut read = InlineVec::new();
         if let ReadResult::Found(found) = result
             && found.last >= group.first_kept()
             && let Some(last) = found.slices.last()
         {
-            let (end, ahead_size) = (
-                Bounds::of(last).end,
-                fill.ahead_size.saturating_sub(found.size()),
-            );
+            let (end, ahead_size) =
+                (Bounds::of(last).end, fill.ahead_size.saturating_sub(found.size()));
             (found.slices.iter()).for_each(|it| self.index_read(slot, it, fill.is_sequential));
             self.read_ahead(slot, end, ahead_size);
             read = found.slices;
@@ -226,10 +215,7 @@ impl Reader<'_> {
         for fetch in fill.waiting {
             let request = fetch.0;
             let is_kept = request.from >= start;
-            match is_kept
-                .then(|| self.collect(slot, fetch, Some(&read)))
-                .flatten()
-            {
+            match is_kept.then(|| self.collect(slot, fetch, Some(&read))).flatten() {
                 // It had joined a read that ended before its offset.
                 None if is_kept && request.from != from => others.push(fetch),
                 blocks => self.report(slot, ReadEvent::Fetched(request, blocks)),

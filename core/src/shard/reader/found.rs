@@ -141,13 +141,7 @@ pub(crate) fn cached(
     if slices.is_empty() {
         return None;
     }
-    Some(Found {
-        prev_index,
-        prev_term,
-        first,
-        last: Index(next.0 - 1),
-        slices,
-    })
+    Some(Found { prev_index, prev_term, first, last: Index(next.0 - 1), slices })
 }
 
 /// The leading blocks of a journal read that match the group's entries; `None` if the first does
@@ -200,11 +194,7 @@ pub struct ReadBuffer {
 
 impl ReadBuffer {
     pub(crate) fn of(bytes: Bytes) -> Self {
-        Self {
-            disk_size: bytes.len(),
-            request_count: 1,
-            slices: InlineVec::from_iter([bytes]),
-        }
+        Self { disk_size: bytes.len(), request_count: 1, slices: InlineVec::from_iter([bytes]) }
     }
 
     /// Copies only if there are several slices.

@@ -60,15 +60,8 @@ impl Reader<'_> {
             if let Some(run) = run.filter(|_| !entry.place.is_lost()) {
                 let (at, start) = (entry.place.offset as usize, entry.first_offset);
                 let end = group.entry(last).map_or(start, |it| it.next_offset());
-                let (bounds, blocks) = (
-                    Bounds {
-                        first,
-                        last,
-                        start,
-                        end,
-                    },
-                    run.slice(at..at + size),
-                );
+                let (bounds, blocks) =
+                    (Bounds { first, last, start, end }, run.slice(at..at + size));
                 journal.cache.insert(group.id(), bounds, blocks, false);
             }
             first = last.next();
@@ -79,10 +72,7 @@ impl Reader<'_> {
 
     /// Adds verified, committed blocks. They are copied if the host has not read them into the cache's memory.
     pub(super) fn index_read(&mut self, slot: Slot, blocks: &Bytes, is_unread: bool) {
-        let (group, cache) = (
-            &self.replicas.groups[slot],
-            &mut self.replicas.journal.cache,
-        );
+        let (group, cache) = (&self.replicas.groups[slot], &mut self.replicas.journal.cache);
         let (log, bounds) = (group.id(), Bounds::of(blocks));
         if bounds.end > group.trims().start()
             && keeps_reads(group)

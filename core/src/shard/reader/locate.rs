@@ -83,11 +83,7 @@ impl Reading {
     fn is_outdated(&self, group: &Group) -> bool {
         match self {
             Self::Journal { .. } => false,
-            Self::Segment {
-                from: Point { number, .. },
-                layout,
-                ..
-            }
+            Self::Segment { from: Point { number, .. }, layout, .. }
             | Self::Footer { number, layout } => group.segments().is_replaced(*number, *layout),
         }
     }
@@ -189,13 +185,7 @@ impl Job {
             return self.start(group, journal);
         }
         let step = match reading {
-            Reading::Journal {
-                first,
-                last,
-                skip,
-                corruption,
-                ..
-            } => {
+            Reading::Journal { first, last, skip, corruption, .. } => {
                 let found = from_journal(group, read, first, last, skip);
                 found.map(Step::Found).ok_or(corruption)
             }
@@ -226,11 +216,8 @@ impl Job {
         let (slot, run_position) = journal.ring().locate(place.lsn);
         let skip = place.offset as usize - begin;
         let source = Source::Journal { slot };
-        let corruption = Corruption {
-            source,
-            position: run_position + u64::from(place.offset),
-            index: first,
-        };
+        let corruption =
+            Corruption { source, position: run_position + u64::from(place.offset), index: first };
         if place.is_lost() {
             return Step::Corrupt(corruption);
         }
@@ -254,17 +241,11 @@ impl Job {
         let (point, is_exact) = match self.want {
             Want::Index(index) => {
                 let point = map.point_of_index(index);
-                (
-                    point,
-                    point.is_some_and(|point| point.prev_index.next() == index),
-                )
+                (point, point.is_some_and(|point| point.prev_index.next() == index))
             }
             Want::Offset(offset) => {
                 let point = map.point_of_offset(offset);
-                (
-                    point,
-                    point.is_some_and(|point| point.next_offset == offset),
-                )
+                (point, point.is_some_and(|point| point.next_offset == offset))
             }
         };
         let Some(point) = point else {
@@ -279,10 +260,7 @@ impl Job {
         let layout = file.layout;
         self.reading = Some(Reading::Footer { number, layout });
         Step::Read(ReadRequest {
-            source: Source::Segment {
-                group: group.id(),
-                number,
-            },
+            source: Source::Segment { group: group.id(), number },
             position: file.size,
             size: SEGMENT_FOOTER_SIZE,
             size_min: SEGMENT_FOOTER_SIZE,
@@ -322,15 +300,8 @@ impl Job {
             return Step::Corrupt(corruption_at(group, from));
         };
         let layout = file.layout;
-        self.reading = Some(Reading::Segment {
-            from,
-            layout,
-            size_min,
-        });
-        let source = Source::Segment {
-            group: group.id(),
-            number: from.number,
-        };
+        self.reading = Some(Reading::Segment { from, layout, size_min });
+        let source = Source::Segment { group: group.id(), number: from.number };
         let exact = self.exact_size(group, &from, begin);
         let exact = exact.filter(|size| (size_min..=rest).contains(size));
         Step::Read(ReadRequest {
@@ -350,9 +321,7 @@ impl Job {
     /// no part of a block is read twice or cached in vain.
     fn exact_size(&self, group: &Group, from: &Point, begin: u64) -> Option<usize> {
         let end = group.segments().boundary_after(from)?;
-        let size = end
-            .next_multiple_of(SECTOR_SIZE as u64)
-            .checked_sub(begin)?;
+        let size = end.next_multiple_of(SECTOR_SIZE as u64).checked_sub(begin)?;
         (self.is_fill && size <= self.fill_size_max()).then_some(size as usize)
     }
 
@@ -518,10 +487,7 @@ fn size_of_partial(bytes: &[u8]) -> usize {
 
 fn corruption_at(group: &Group, before: Point) -> Corruption {
     Corruption {
-        source: Source::Segment {
-            group: group.id(),
-            number: before.number,
-        },
+        source: Source::Segment { group: group.id(), number: before.number },
         position: before.position,
         index: before.prev_index.next(),
     }

@@ -37,10 +37,7 @@ impl ReadAhead {
 impl Reader<'_> {
     /// Queues a read if fewer than `size` bytes from an offset on are cached.
     pub(super) fn read_ahead(&mut self, slot: Slot, mut from: Offset, mut size: usize) {
-        let (cache, log) = (
-            &self.replicas.journal.cache,
-            self.replicas.groups[slot].id(),
-        );
+        let (cache, log) = (&self.replicas.journal.cache, self.replicas.groups[slot].id());
         while size > 0
             && let Some((end, cached_size)) = cache.end_after(log, from)
         {

@@ -51,9 +51,7 @@ impl ReadBack {
     pub(crate) fn release_below(&mut self, lsn: Lsn, ring: &Ring) {
         if !self.0.is_empty() {
             let end = ring.start_of(ring.file_of(lsn));
-            (self.0)
-                .extract_if(..end, |_, it| !matches!(it, Chunk::Reading(_)))
-                .for_each(drop);
+            (self.0).extract_if(..end, |_, it| !matches!(it, Chunk::Reading(_))).for_each(drop);
         }
     }
 
@@ -64,11 +62,7 @@ impl ReadBack {
 
     /// Drops a chunk of another file than that of `start`, if there are too many.
     fn evict(&mut self, start: Lsn, ring: &Ring) {
-        let count = self
-            .0
-            .values()
-            .filter(|it| !matches!(it, Chunk::Unread(_)))
-            .count();
+        let count = self.0.values().filter(|it| !matches!(it, Chunk::Unread(_))).count();
         let excess = count.saturating_sub((ring.file_size / chunk_size(ring)) as usize);
         let is_spare = |lsn: &Lsn, it: &mut Chunk| {
             matches!(it, Chunk::Read(_)) && ring.file_of(*lsn) != ring.file_of(start)
@@ -94,13 +88,7 @@ impl Reader<'_> {
         };
         let position = wanted.position - wanted.position % size;
         let start = Lsn(ring.start_of(file).0 + position);
-        match self
-            .reader
-            .read_back
-            .0
-            .entry(start)
-            .or_insert(Chunk::Unread(0))
-        {
+        match self.reader.read_back.0.entry(start).or_insert(Chunk::Unread(0)) {
             Chunk::Read(bytes) => return Some((job, part_of(bytes, &ring, &wanted))),
             Chunk::Reading(jobs) => jobs.push((slot, purpose, job, wanted)),
             Chunk::Unread(count @ ..SMALL_READ_COUNT) => {
@@ -115,11 +103,7 @@ impl Reader<'_> {
                 self.push_load(
                     slot,
                     Pending::Chunk(start),
-                    &ReadRequest {
-                        position,
-                        size,
-                        ..wanted
-                    },
+                    &ReadRequest { position, size, ..wanted },
                 );
             }
         }
@@ -127,21 +111,12 @@ impl Reader<'_> {
     }
 
     pub(super) fn on_chunk_loaded(&mut self, start: Lsn, bytes: &Bytes) {
-        let chunk = self
-            .reader
-            .read_back
-            .0
-            .insert(start, Chunk::Read(bytes.clone()));
+        let chunk = self.reader.read_back.0.insert(start, Chunk::Read(bytes.clone()));
         let Some(Chunk::Reading(jobs)) = chunk else {
             unreachable!("a chunk is kept while it is read")
         };
         for (slot, purpose, job, wanted) in jobs {
-            self.on_job_loaded(
-                slot,
-                purpose,
-                job,
-                &part_of(bytes, &self.cx.shape.ring, &wanted),
-            );
+            self.on_job_loaded(slot, purpose, job, &part_of(bytes, &self.cx.shape.ring, &wanted));
         }
     }
 }

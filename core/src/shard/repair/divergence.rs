@@ -328,14 +328,8 @@ impl Repair<'_> {
 
     fn send_poll(&mut self, slot: Slot) {
         let group = &self.replicas.groups[slot];
-        let poll = self.repair.agreements[slot]
-            .poll
-            .as_ref()
-            .expect("a peer differs");
-        let entry = BlockSum {
-            is_asked: 1,
-            ..announced(group.id(), poll.index, poll.sum)
-        };
+        let poll = self.repair.agreements[slot].poll.as_ref().expect("a peer differs");
+        let entry = BlockSum { is_asked: 1, ..announced(group.id(), poll.index, poll.sum) };
         let others: Vec<NodeId> = group.raft().membership().others().collect();
         self.send_checksums(&others, vec![entry]);
     }
@@ -382,11 +376,7 @@ impl Repair<'_> {
         while let Some(slot) = rounds.grown.next(&mut cursor) {
             rounds.grown.remove(slot);
             let (group, index) = (&groups[slot], groups[slot].raft().commit());
-            sums.extend(
-                group
-                    .sum_at(index)
-                    .map(|sum| announced(group.id(), index, sum)),
-            );
+            sums.extend(group.sum_at(index).map(|sum| announced(group.id(), index, sum)));
         }
         if !sums.is_empty() {
             rounds.next = now.after(Nanos(INTERVAL.0 * factor));
@@ -533,11 +523,5 @@ impl Repair<'_> {
 }
 
 fn announced(group: GroupId, index: Index, sum: u32) -> BlockSum {
-    BlockSum {
-        index: index.0,
-        group: group.0,
-        sum,
-        is_told: 1,
-        is_asked: 0,
-    }
+    BlockSum { index: index.0, group: group.0, sum, is_told: 1, is_asked: 0 }
 }

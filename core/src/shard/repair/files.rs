@@ -134,8 +134,7 @@ impl Repair<'_> {
             self.repair.found_count += u64::from(is_new);
             self.repair.repaired_count += u64::from(is_repaired);
             if is_repaired {
-                self.cx
-                    .notice(format!("{name} was damaged, and is repaired"));
+                self.cx.notice(format!("{name} was damaged, and is repaired"));
             } else if is_new {
                 self.cx.notice(format!("{name} is damaged"));
             }
@@ -165,10 +164,8 @@ impl Repair<'_> {
 
     /// The scrub has read all blocks.
     pub(super) fn on_blocks_scrubbed(&mut self) {
-        let (files, has_rebuilds) = (
-            &mut self.repair.files,
-            self.repair.rebuilds.tasks().next().is_some(),
-        );
+        let (files, has_rebuilds) =
+            (&mut self.repair.files, self.repair.rebuilds.tasks().next().is_some());
         files.is_unverified = false;
         if files.damaged.is_empty() {
             return;

@@ -68,8 +68,7 @@ impl Repair<'_> {
         if self.replicas.groups[slot].gaps().is_some() {
             self.replicas.groups[slot].abandon_gaps();
             self.replicas.is_reclaim_due = true;
-            self.replicas()
-                .notify_raft(slot, |raft, out| raft.let_go(out));
+            self.replicas().notify_raft(slot, |raft, out| raft.let_go(out));
         }
     }
 
@@ -93,9 +92,7 @@ impl Repair<'_> {
         match last {
             Some(last) if last.index == gaps.first.last => {
                 let is_put = self.fill(slot, &all);
-                let gaps = self.replicas.groups[slot]
-                    .gaps_mut()
-                    .expect("checked above");
+                let gaps = self.replicas.groups[slot].gaps_mut().expect("checked above");
                 gaps.stage = match is_put {
                     true => GapStage::Put,
                     false => GapStage::Due(now.after(RETRY_DELAY)),
@@ -133,9 +130,7 @@ impl Repair<'_> {
             return false;
         };
         let base = checkpoint.base();
-        let mut gaps = self.replicas.groups[slot]
-            .take_gaps()
-            .expect("the group has a gap");
+        let mut gaps = self.replicas.groups[slot].take_gaps().expect("the group has a gap");
         let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) else {
             self.replicas.groups[slot].resume_gaps(gaps);
             return false;
@@ -150,10 +145,8 @@ impl Repair<'_> {
         let group = &mut self.replicas.groups[slot];
         group.on_raft_reset(lsn);
         let log = self.replicas.groups[slot].name();
-        let text = format!(
-            "log {log}: lost blocks up to {} are trimmed and need no repair",
-            base.index
-        );
+        let text =
+            format!("log {log}: lost blocks up to {} are trimmed and need no repair", base.index);
         self.cx.notice(text);
         true
     }
@@ -165,9 +158,7 @@ impl Repair<'_> {
         for block in received {
             // The last free space is reserved for votes, without which no leader can be followed.
             let has_space = self.replicas.journal.takes_copies(0);
-            let place = has_space
-                .then(|| self.replicas.journal.carry_block(block))
-                .flatten();
+            let place = has_space.then(|| self.replicas.journal.carry_block(block)).flatten();
             let Some(place) = place else {
                 return false;
             };
@@ -199,9 +190,7 @@ impl Repair<'_> {
             GapStage::Due(_) | GapStage::Fetching(_) => {
                 let before = group.raft().tail();
                 let begins = before.last_index().next() == first
-                    && missing
-                        .first()
-                        .is_some_and(|block| block.header().index == first);
+                    && missing.first().is_some_and(|block| block.header().index == first);
                 let ends = missing.last().is_some_and(|block| {
                     (block.header().index, block.header().sum) == (gaps.first.last, gaps.first.sum)
                 });
@@ -214,9 +203,7 @@ impl Repair<'_> {
         if !fills_gap {
             return checked.len();
         }
-        let gaps = self.replicas.groups[slot]
-            .gaps_mut()
-            .expect("checked above");
+        let gaps = self.replicas.groups[slot].gaps_mut().expect("checked above");
         gaps.stage = GapStage::Put;
         count
     }
@@ -355,17 +342,12 @@ impl Repair<'_> {
             if let Some(gaps) = group.gaps() {
                 let (first, last) = (gaps.first.first, gaps.first.last);
                 let offset = group.tail().next_offset();
-                let _ = write!(
-                    text,
-                    ", blocks {first} to {last} are lost, from offset {offset} on"
-                );
+                let _ =
+                    write!(text, ", blocks {first} to {last} are lost, from offset {offset} on");
                 text += &describe_failures(&self.cx.topology, &gaps.failures);
             }
-            let doubters: Vec<&str> = group
-                .raft()
-                .doubters()
-                .map(|node| self.cx.topology.name_of(node))
-                .collect();
+            let doubters: Vec<&str> =
+                group.raft().doubters().map(|node| self.cx.topology.name_of(node)).collect();
             let is_unsure = |node| group.raft().doubters().any(|other| other == node);
             if group.raft().membership().is_quorum(is_unsure) {
                 let _ = write!(text, "; no leader can be elected: {}", doubters.join(", "));
@@ -389,10 +371,7 @@ fn checkpoint_after_gap(group: &Group, from: &Snapshot) -> Option<(Checkpoint, P
     // The start comes from a committed trim. The snapshot only names the segment that holds it.
     let left = gaps.pieces.behind(&checkpoint)?.prefix().ok()?;
     let start = left.trims.start();
-    let checkpoint = Checkpoint {
-        start,
-        ..checkpoint
-    };
+    let checkpoint = Checkpoint { start, ..checkpoint };
     let pieces = gaps.pieces.behind(&checkpoint)?;
     (start >= base.next_offset).then_some((checkpoint, pieces))
 }

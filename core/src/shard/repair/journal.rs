@@ -59,9 +59,7 @@ impl CorruptRange {
 impl Repairs {
     /// Drops a group's repairs, and returns their number.
     pub(super) fn remove_group(&mut self, slot: Slot) -> usize {
-        self.list
-            .extract_if(.., |repair| repair.slot == slot)
-            .count()
+        self.list.extract_if(.., |repair| repair.slot == slot).count()
     }
 
     pub(super) fn has_any(&self, slot: Slot) -> bool {
@@ -116,12 +114,7 @@ impl Repair<'_> {
         let repair = CorruptRange {
             slot,
             corruption,
-            range: BlockRange {
-                first,
-                last,
-                previous_sum,
-                sum,
-            },
+            range: BlockRange { first, last, previous_sum, sum },
             stage: Stage::Due(self.cx.now),
             is_unrecoverable: false,
             failures: Vec::new(),

@@ -114,10 +114,7 @@ impl RepairState {
     }
 
     pub(super) fn group_deadline(&self, slot: Slot, group: &Group) -> Option<Nanos> {
-        earliest([
-            self.agreements[slot].deadline(),
-            group.gaps().and_then(Gaps::deadline),
-        ])
+        earliest([self.agreements[slot].deadline(), group.gaps().and_then(Gaps::deadline)])
     }
 
     pub(super) fn corrupt_segments(&self) -> impl Iterator<Item = (Slot, u32)> {

@@ -232,10 +232,7 @@ impl Repair<'_> {
                     };
                     // Already known to be corrupt.
                     if self.repair.rebuilds.is_known(slot, number) {
-                        pass.place = Target::Head {
-                            slot,
-                            number: number + 1,
-                        };
+                        pass.place = Target::Head { slot, number: number + 1 };
                         continue;
                     }
                     pass.place = Target::Head { slot, number };
@@ -243,11 +240,7 @@ impl Repair<'_> {
                     self.read_scrubbed(slot, number, 0, size);
                     return;
                 }
-                Target::Blocks {
-                    slot,
-                    extent,
-                    scanner,
-                } => {
+                Target::Blocks { slot, extent, scanner } => {
                     let (begin, rest) = scanner.rest();
                     let size = rest.min(self.cx.shape.segment_read_size as u64);
                     let (slot, number) = (*slot, extent.file.header.segment);
@@ -289,8 +282,7 @@ impl Repair<'_> {
         let group = &self.replicas.groups[slot];
         let file = group.segments().file(number);
         self.repair.scrub.layout = file.map_or(0, |file| file.layout);
-        self.reader()
-            .read_raw(slot, RawPurpose::Scrub, number, begin, size);
+        self.reader().read_raw(slot, RawPurpose::Scrub, number, begin, size);
     }
 
     pub(crate) fn on_scrub_loaded(&mut self, bytes: &Bytes) {
@@ -299,9 +291,7 @@ impl Repair<'_> {
         let pass = self.repair.scrub.pass();
         // The segment was rebuilt during the read: start it again.
         if let Some((slot, number)) = pass.place.segment()
-            && self.replicas.groups[slot]
-                .segments()
-                .is_replaced(number, layout)
+            && self.replicas.groups[slot].segments().is_replaced(number, layout)
         {
             pass.place = Target::Head { slot, number };
             return;
@@ -311,11 +301,7 @@ impl Repair<'_> {
                 let (slot, number) = (*slot, *number);
                 self.check_head(slot, number, bytes);
             }
-            Target::Blocks {
-                slot,
-                extent,
-                scanner,
-            } => {
+            Target::Blocks { slot, extent, scanner } => {
                 let (slot, extent) = (*slot, *extent);
                 let (begin, rest) = scanner.rest();
                 let wanted = rest.min(self.cx.shape.segment_read_size as u64);
@@ -367,11 +353,7 @@ impl Repair<'_> {
         let scanner = Scanner::new(group, extent.end(), extent.before, begin, extent.file.size);
         let pass = self.repair.scrub.pass();
         if extent.file.size > begin {
-            pass.place = Target::Blocks {
-                slot,
-                extent,
-                scanner,
-            };
+            pass.place = Target::Blocks { slot, extent, scanner };
         } else {
             // Empty, because its blocks went into a rebuild of the previous segment.
             self.leave_blocks(slot, extent);
@@ -391,10 +373,7 @@ impl Repair<'_> {
     fn leave_segment(&mut self, slot: Slot, extent: &Extent, corruption: Option<u64>) {
         let number = extent.file.header.segment;
         let pass = self.repair.scrub.pass();
-        pass.place = Target::Head {
-            slot,
-            number: number + 1,
-        };
+        pass.place = Target::Head { slot, number: number + 1 };
         if let Some(byte) = corruption {
             self.on_corrupt_segment(slot, number, byte);
         }
@@ -410,10 +389,7 @@ impl Repair<'_> {
         };
         self.repair.scrub.pace(self.cx.now, size as u64);
         let pass = self.repair.scrub.pass();
-        pass.place = Target::Journal {
-            slot,
-            next: through.next(),
-        };
+        pass.place = Target::Journal { slot, next: through.next() };
     }
 }
 
@@ -426,9 +402,7 @@ fn find_head_corruption(header: &SegmentHeader, head: &[u8]) -> Option<usize> {
             return Some(at);
         }
         let state = at + SEGMENT_HEADER_SIZE;
-        SegmentState::check(header, &copy[SEGMENT_HEADER_SIZE..])
-            .is_err()
-            .then_some(state)
+        SegmentState::check(header, &copy[SEGMENT_HEADER_SIZE..]).is_err().then_some(state)
     })
 }
 

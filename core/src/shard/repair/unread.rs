@@ -81,12 +81,8 @@ mod tests {
 
     #[test]
     fn urgent_reports_come_first_and_repeated_ones_starve_no_log() {
-        let report = ChecksumReport {
-            from: NodeId(2),
-            index: Index(1),
-            sum: Some(0),
-            is_asked: false,
-        };
+        let report =
+            ChecksumReport { from: NodeId(2), index: Index(1), sum: Some(0), is_asked: false };
         let mut unread = Unread::default();
         unread.push(Priority::Urgent, Slot::at(3), report);
         for expected in [3, 0, 1, 2, 0] {

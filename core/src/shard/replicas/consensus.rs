@@ -69,9 +69,7 @@ impl Replicas<'_> {
                 self.replicas.term_changed_at = self.cx.now;
             }
             if role.1 || before.1 == Some(self.cx.config.me) {
-                self.replicas
-                    .leadership
-                    .insert(self.replicas.groups[slot].id(), role);
+                self.replicas.leadership.insert(self.replicas.groups[slot].id(), role);
             }
             self.replicas.groups.wake(slot);
             self.on_leader_changed(slot, before);
@@ -110,9 +108,7 @@ impl Replicas<'_> {
                     Some(lsn),
                     "the open flush changed during a Raft call"
                 );
-                self.replicas
-                    .journal
-                    .put_hard_state(self.replicas.groups[slot].id(), hard);
+                self.replicas.journal.put_hard_state(self.replicas.groups[slot].id(), hard);
                 self.replicas.groups[slot].on_hard_state_written();
             }
             Output::Doubts(doubt) => {
@@ -120,9 +116,7 @@ impl Replicas<'_> {
                 if group.gaps().is_some() && !doubt.holes {
                     group.abandon_gaps();
                 }
-                self.replicas
-                    .journal
-                    .set_doubt(group.id(), doubt.or(group.lost()));
+                self.replicas.journal.set_doubt(group.id(), doubt.or(group.lost()));
                 group.on_loss_flags_changed();
             }
             Output::Send { to, message, after } => {
@@ -142,11 +136,7 @@ impl Replicas<'_> {
                     message,
                     durable,
                 );
-                let effect = Effect::Send {
-                    to,
-                    lane: Lane::Control,
-                    frame,
-                };
+                let effect = Effect::Send { to, lane: Lane::Control, frame };
                 match after {
                     After::Stored(lsn) if lsn >= self.replicas.journal.durable() => {
                         self.hold(lsn, effect)
@@ -154,22 +144,10 @@ impl Replicas<'_> {
                     After::Stored(_) | After::Now => self.cx.effects.push(effect),
                 }
             }
-            Output::Replicate {
-                to,
-                term,
-                prev_index,
-                prev_term,
-                first,
-                last,
-                ..
-            } => self.replicas.groups[slot].queue_replicate(Replicate {
-                to,
-                term,
-                prev_index,
-                prev_term,
-                first,
-                last,
-            }),
+            Output::Replicate { to, term, prev_index, prev_term, first, last, .. } => self
+                .replicas
+                .groups[slot]
+                .queue_replicate(Replicate { to, term, prev_index, prev_term, first, last }),
             Output::CatchUp { to, next } => self.emit(slot, RaftEvent::CatchUp { to, next }),
             Output::BecameLeader { .. } => {
                 self.replicas.groups.apply_tuning(slot);
@@ -177,9 +155,7 @@ impl Replicas<'_> {
                 let group = &self.replicas.groups[slot];
                 let (term, loss) = (group.raft().term(), group.raft().loss());
                 if !group.log().is_kept() {
-                    self.cx
-                        .elections
-                        .on_won(self.cx.now, group.id(), term, loss);
+                    self.cx.elections.on_won(self.cx.now, group.id(), term, loss);
                 }
                 self.cx.stages.elected_at = self.cx.now;
                 if let Some(before) = loss {

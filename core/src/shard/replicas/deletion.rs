@@ -43,12 +43,7 @@ impl Replicas<'_> {
     /// `slot` is `None` if only an earlier tombstone is left. Returns false if the journal is full.
     pub(crate) fn put_tombstone(&mut self, group: GroupId, slot: Option<Slot>) -> bool {
         self.close_block();
-        let ReplicasState {
-            journal,
-            groups,
-            deletions,
-            ..
-        } = &mut *self.replicas;
+        let ReplicasState { journal, groups, deletions, .. } = &mut *self.replicas;
         let (mut tombstone, mut floor) = (Tombstone::FINAL, journal.durable());
         if let Some(slot) = slot {
             let replica = &mut groups[slot];
@@ -63,26 +58,15 @@ impl Replicas<'_> {
         let Some(lsn) = journal.put_tombstone(group, tombstone) else {
             return false;
         };
-        deletions.push_back(Deletion {
-            group,
-            lsn,
-            next_segment: tombstone.next_segment,
-            floor,
-        });
+        deletions.push_back(Deletion { group, lsn, next_segment: tombstone.next_segment, floor });
         true
     }
 
     /// Deletes the files of the next replica whose tombstone is durable, and returns its group.
     pub(crate) fn finish_deletion(&mut self) -> Option<GroupId> {
         let durable = self.replicas.journal.durable();
-        let Deletion {
-            group,
-            next_segment: below,
-            ..
-        } = self
-            .replicas
-            .deletions
-            .pop_front_if(|it| it.lsn < durable)?;
+        let Deletion { group, next_segment: below, .. } =
+            self.replicas.deletions.pop_front_if(|it| it.lsn < durable)?;
         self.cx.effects.push(Effect::SegmentRemove { group, below });
         self.replicas.is_reclaim_due = true;
         Some(group)

@@ -26,12 +26,7 @@ struct Truncation {
 
 impl JournalFloor {
     pub(super) fn recovered(tail: &Tail) -> Self {
-        Self {
-            relocated: tail.last_index(),
-            known: None,
-            floor: Lsn(0),
-            truncation: None,
-        }
+        Self { relocated: tail.last_index(), known: None, floor: Lsn(0), truncation: None }
     }
 
     /// A snapshot in the flush at `lsn` replaces the log.
@@ -44,11 +39,8 @@ impl JournalFloor {
     /// The oldest required LSN. A durable checkpoint covers the blocks through `covered`.
     pub(super) fn from(&mut self, tail: &Tail, covered: Index, durable: Lsn) -> Lsn {
         let lowest = self.lowest(tail, covered).unwrap_or(durable).min(durable);
-        self.truncation
-            .take_if(|truncation| truncation.put.is_some_and(|put| put < durable));
-        self.floor = self
-            .truncation
-            .map_or(lowest, |truncation| truncation.floor.min(lowest));
+        self.truncation.take_if(|truncation| truncation.put.is_some_and(|put| put < durable));
+        self.floor = self.truncation.map_or(lowest, |truncation| truncation.floor.min(lowest));
         self.floor
     }
 
@@ -75,16 +67,12 @@ impl JournalFloor {
 
     /// Whether recovery would still find truncated or abandoned blocks.
     pub(super) fn has_stale_blocks(&self) -> bool {
-        self.truncation
-            .is_some_and(|truncation| truncation.put.is_none())
+        self.truncation.is_some_and(|truncation| truncation.put.is_none())
     }
 
     /// The blocks after a gap were dropped. The loss flags explain the gap, so nothing is retained.
     pub(super) fn on_abandoned(&mut self) {
-        self.truncation.get_or_insert(Truncation {
-            floor: Lsn(u64::MAX),
-            put: None,
-        });
+        self.truncation.get_or_insert(Truncation { floor: Lsn(u64::MAX), put: None });
     }
 
     pub(super) fn on_relocated(&mut self, index: Index) {
@@ -95,9 +83,8 @@ impl JournalFloor {
     pub(super) fn on_truncated(&mut self, from: Index) {
         self.relocated = self.relocated.min(Index(from.0 - 1));
         self.known = None;
-        let floor = self
-            .truncation
-            .map_or(self.floor, |truncation| truncation.floor.min(self.floor));
+        let floor =
+            self.truncation.map_or(self.floor, |truncation| truncation.floor.min(self.floor));
         self.truncation = Some(Truncation { floor, put: None });
     }
 
@@ -118,10 +105,7 @@ mod tests {
     const DURABLE: Lsn = Lsn(1 << 20);
 
     fn place(lsn: u64) -> Place {
-        Place {
-            lsn: Lsn(lsn),
-            offset: 64,
-        }
+        Place { lsn: Lsn(lsn), offset: 64 }
     }
 
     fn tail(lsns: &[u64]) -> Tail {
@@ -173,10 +157,7 @@ mod tests {
         let old = tail(&[4096, 8192]);
         let mut floor = JournalFloor::recovered(&old);
         assert_eq!(floor.from(&old, Index(0), DURABLE), Lsn(4096));
-        let new = Tail::new(Base {
-            index: Index(9),
-            ..Base::default()
-        });
+        let new = Tail::new(Base { index: Index(9), ..Base::default() });
         floor.reset(&new, DURABLE);
         // A crash may still lose the checkpoint.
         assert_eq!(floor.from(&new, Index(9), DURABLE), Lsn(4096));

@@ -30,12 +30,7 @@ pub(crate) struct Gaps {
 impl Gaps {
     pub(crate) fn new(now: Nanos, pieces: Pieces) -> Option<Self> {
         let first = *pieces.holes().first()?;
-        Some(Self {
-            pieces,
-            first,
-            stage: GapStage::Due(now),
-            failures: Vec::new(),
-        })
+        Some(Self { pieces, first, stage: GapStage::Due(now), failures: Vec::new() })
     }
 
     /// Whether this block is among those after a gap.
@@ -52,11 +47,6 @@ impl Gaps {
     }
 
     pub(crate) fn range(&self, first: Index, previous_sum: Option<u32>) -> BlockRange {
-        BlockRange {
-            first,
-            last: self.first.last,
-            previous_sum,
-            sum: self.first.sum,
-        }
+        BlockRange { first, last: self.first.last, previous_sum, sum: self.first.sum }
     }
 }

@@ -177,9 +177,7 @@ impl Groups {
     }
 
     fn live(&self) -> impl Iterator<Item = (Slot, &Scheduled)> + Clone {
-        self.list
-            .iter()
-            .filter(|(_, entry)| !entry.group.is_retired())
+        self.list.iter().filter(|(_, entry)| !entry.group.is_retired())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -379,8 +377,7 @@ impl Groups {
         self.awake.remove(slot);
         self.active.remove(slot);
         self.deadlines.set(slot, sleep.until.0);
-        self.floors
-            .set(slot, floor.map_or(SlotQueue::NEVER, |lsn| lsn.0));
+        self.floors.set(slot, floor.map_or(SlotQueue::NEVER, |lsn| lsn.0));
     }
 }
 

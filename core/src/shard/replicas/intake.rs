@@ -39,8 +39,7 @@ impl Intake {
 
     /// Whether a rate is far above a node's limit.
     pub(crate) fn outpaces(&self, rate: u64, node: NodeId) -> bool {
-        self.limit_of(node)
-            .is_some_and(|it| rate / SLOW_FACTOR >= it)
+        self.limit_of(node).is_some_and(|it| rate / SLOW_FACTOR >= it)
     }
 
     pub(crate) fn set_limit(&mut self, now: Nanos, node: NodeId, limit: Option<u64>) {
@@ -111,9 +110,7 @@ impl ReplicasState {
             if node == raft.me() {
                 return own;
             }
-            let progress = raft
-                .progress(node)
-                .filter(|_| !self.quiescence.is_silent(node))?;
+            let progress = raft.progress(node).filter(|_| !self.quiescence.is_silent(node))?;
             let is_current =
                 progress.state() == ProgressState::Replicate || progress.matched() >= raft.commit();
             is_current.then(|| self.intake.limit_of(node).unwrap_or(u64::MAX))
@@ -123,17 +120,9 @@ impl ReplicasState {
     /// The rate that this node and a majority can take from it, if that is limited.
     pub(crate) fn append_limit(&self, group: &Group) -> Option<(u64, Cause)> {
         let own = self.intake.limit_of(group.raft().me());
-        let majority = self
-            .majority_limit(group, Some(u64::MAX))
-            .filter(|it| *it < u64::MAX);
-        let slowest = || {
-            group
-                .raft()
-                .voters()
-                .iter()
-                .filter_map(|it| self.intake.limit_of(*it))
-                .min()
-        };
+        let majority = self.majority_limit(group, Some(u64::MAX)).filter(|it| *it < u64::MAX);
+        let slowest =
+            || group.raft().voters().iter().filter_map(|it| self.intake.limit_of(*it)).min();
         match majority.map(|it| slowest().unwrap_or(it).max(it / MINORITY_PART)) {
             Some(rate) if rate < own.unwrap_or(u64::MAX) => Some((rate, Cause::FollowerSegments)),
             _ => Some((own?, Cause::OwnSegments)),

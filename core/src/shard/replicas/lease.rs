@@ -34,10 +34,7 @@ struct Held {
 
 fn scope(raft: &Raft) -> (Term, Index) {
     let configuration = raft.configuration_at(raft.last());
-    (
-        raft.term(),
-        configuration.map_or(Index(0), |it| it.block.index),
-    )
+    (raft.term(), configuration.map_or(Index(0), |it| it.block.index))
 }
 
 impl Lease {
@@ -59,10 +56,7 @@ impl Lease {
             && !bugs::is_on(Bug::LeasePromiseBroken)
             && matches!(
                 message,
-                Message::VoteRequest {
-                    transfer: false,
-                    ..
-                } | Message::VoteReply { pre: true, .. }
+                Message::VoteRequest { transfer: false, .. } | Message::VoteReply { pre: true, .. }
             )
     }
 
@@ -81,13 +75,7 @@ impl Lease {
         match self.held.as_mut().filter(|held| held.scope == scope) {
             Some(held) if now.since(held.renewal.1) < interval => return false,
             Some(held) => held.renewal = renewal,
-            None => {
-                self.held = Some(Box::new(Held {
-                    scope,
-                    renewal,
-                    expiries: Vec::new(),
-                }))
-            }
+            None => self.held = Some(Box::new(Held { scope, renewal, expiries: Vec::new() })),
         }
         true
     }
@@ -99,10 +87,7 @@ impl Lease {
             && ack.round >= held.renewal.0
         {
             held.expiries.retain(|(node, _)| *node != from);
-            held.expiries.push((
-                from,
-                held.renewal.1.after(Nanos(span.0 / 100 * USED_PERCENT)),
-            ));
+            held.expiries.push((from, held.renewal.1.after(Nanos(span.0 / 100 * USED_PERCENT))));
         }
     }
 
@@ -111,11 +96,8 @@ impl Lease {
         let Some(held) = self.held.as_ref().filter(|held| held.scope == scope(raft)) else {
             return false;
         };
-        let has_promised = |node| {
-            held.expiries
-                .iter()
-                .any(|(from, until)| *from == node && now < *until)
-        };
+        let has_promised =
+            |node| held.expiries.iter().any(|(from, until)| *from == node && now < *until);
         raft.is_leader()
             && raft.term() != self.revoked_in
             && raft.tail().term_at(raft.commit()) == Some(raft.term())

@@ -27,10 +27,7 @@ impl Replicas<'_> {
         }
         // A deleted replica's vote counts for a later replica on this node.
         for group in self.replicas.journal.groups().collect::<Vec<_>>() {
-            let doubt = Doubt {
-                vote: true,
-                ..self.replicas.journal.doubt(group)
-            };
+            let doubt = Doubt { vote: true, ..self.replicas.journal.doubt(group) };
             self.replicas.journal.set_doubt(group, doubt);
         }
         // Promises made before the loss was known must not be sent.
@@ -48,11 +45,7 @@ impl Replicas<'_> {
     /// Whether a loss was reported and all groups' loss flags are durable.
     pub(crate) fn is_loss_durable(&mut self) -> bool {
         if self.replicas.has_lost && self.replicas.loss_recorded_at.is_none() {
-            let is_recorded = self
-                .replicas
-                .groups
-                .iter()
-                .all(|group| !group.are_loss_flags_due());
+            let is_recorded = self.replicas.groups.iter().all(|group| !group.are_loss_flags_due());
             self.replicas.loss_recorded_at = is_recorded.then(|| self.replicas.journal.last_lsn());
         }
         let loss_recorded_at = self.replicas.loss_recorded_at;

@@ -21,10 +21,7 @@ use crate::topology::{CATALOG, Log, Settled};
 impl Members {
     fn entry(&self) -> ConfigurationEntry {
         ConfigurationEntry {
-            block: BlockId {
-                index: self.index,
-                term: self.term,
-            },
+            block: BlockId { index: self.index, term: self.term },
             configuration: self.configuration.clone(),
         }
     }
@@ -32,18 +29,10 @@ impl Members {
 
 impl Producers {
     pub(crate) fn configurations_after(&self, index: Index) -> Vec<ConfigurationEntry> {
-        if self
-            .state()
-            .members
-            .as_ref()
-            .is_none_or(|it| it.index <= index)
-        {
+        if self.state().members.as_ref().is_none_or(|it| it.index <= index) {
             return Vec::new();
         }
-        self.members()
-            .filter(|it| it.index > index)
-            .map(Members::entry)
-            .collect()
+        self.members().filter(|it| it.index > index).map(Members::entry).collect()
     }
 }
 
@@ -55,10 +44,7 @@ pub(crate) fn configuration_of(
 ) -> ConfigurationEntry {
     let founders =
         || Configuration::new(&log.founders, &[], &[]).expect("the founders are valid voters");
-    let members = producers
-        .members()
-        .take_while(|it| it.index <= index)
-        .last();
+    let members = producers.members().take_while(|it| it.index <= index).last();
     members.map_or_else(|| ConfigurationEntry::founding(founders()), Members::entry)
 }
 
@@ -66,11 +52,8 @@ impl Group {
     /// Plans the next step toward the target. New voters become learners first.
     fn plan_members(&self) -> Result<Configuration, ChangeRefusal> {
         let (current, target) = (self.raft().configuration(), &self.log().voters);
-        let new: Vec<NodeId> = target
-            .iter()
-            .copied()
-            .filter(|node| !current.is_voter(*node))
-            .collect();
+        let new: Vec<NodeId> =
+            target.iter().copied().filter(|node| !current.is_voter(*node)).collect();
         match current.learners().eq(new.iter().copied()) {
             true => self.raft().plan_change(target, &[]),
             false => self.raft().plan_change(current.voters(), &new),
@@ -101,12 +84,7 @@ impl Replicas<'_> {
                     let is_wanted = group.log().is_forced && self.cx.topology.has_leader_epochs();
                     let block = group.tail().base_at(index).filter(|_| is_wanted);
                     let offset = block.map_or(0, |it| it.next_offset.0);
-                    let settled = Settled {
-                        epoch,
-                        index,
-                        term,
-                        offset,
-                    };
+                    let settled = Settled { epoch, index, term, offset };
                     self.emit(slot, RaftEvent::Settled(settled));
                 }
                 // The next turn tries again.
@@ -134,10 +112,7 @@ impl Replicas<'_> {
             configuration,
         };
         let configuration = members.entry();
-        Some((
-            self.put_change(slot, Change::Members(Arc::new(members)))?,
-            configuration,
-        ))
+        Some((self.put_change(slot, Change::Members(Arc::new(members)))?, configuration))
     }
 
     /// Makes this node the only voter. Its log ends at its first gap, if it has one.

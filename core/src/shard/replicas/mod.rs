@@ -202,10 +202,7 @@ impl ReplicasState {
             "a durable message is still held"
         );
         let builder = self.open_block.map(|slot| &self.groups[slot]);
-        assert!(
-            builder.is_none_or(|group| group.raft().is_leader()),
-            "a follower builds a block"
-        );
+        assert!(builder.is_none_or(|group| group.raft().is_leader()), "a follower builds a block");
     }
 }
 

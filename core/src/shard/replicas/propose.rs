@@ -51,9 +51,7 @@ impl Replicas<'_> {
         group.time_index.on_block(&entry, mark);
         group.propose(entry);
         group.on_journaled(entry.place.lsn);
-        self.cx
-            .stages
-            .on_proposed(entry.place.lsn, entry.record_count);
+        self.cx.stages.on_proposed(entry.place.lsn, entry.record_count);
     }
 
     /// Proposes an [index block](crate::log::time_index), if one is due. No block may be open. A search does

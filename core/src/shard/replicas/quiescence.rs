@@ -123,9 +123,7 @@ impl Quiescence {
     }
 
     pub(crate) fn is_new(&self, peer: NodeId, epoch: Option<u64>) -> bool {
-        self.peers
-            .get(&peer)
-            .is_some_and(|peer| peer.epoch != epoch)
+        self.peers.get(&peer).is_some_and(|peer| peer.epoch != epoch)
     }
 
     fn set_epoch(&mut self, peer: NodeId, epoch: Option<u64>) {
@@ -160,12 +158,7 @@ impl Quiescence {
         {
             let acks = &mut self.groups[slot].acks;
             acks.retain(|ack| ack.follower != from);
-            acks.push(QuiesceAck {
-                follower: from,
-                beat,
-                epoch: self.epoch,
-                follower_epoch,
-            });
+            acks.push(QuiesceAck { follower: from, beat, epoch: self.epoch, follower_epoch });
         }
     }
 
@@ -185,8 +178,7 @@ impl Quiescence {
 
     /// Whether the peer does not need `beat`.
     pub(crate) fn knows(&self, slot: Slot, peer: NodeId, beat: &Beat) -> bool {
-        self.valid_acks(slot)
-            .any(|(ack, _)| ack.follower == peer && ack.beat == Some(*beat))
+        self.valid_acks(slot).any(|(ack, _)| ack.follower == peer && ack.beat == Some(*beat))
     }
 
     fn leader_heard_at(&self, slot: Slot, leader: NodeId) -> Option<Nanos> {
@@ -230,8 +222,7 @@ impl Quiescence {
     pub(super) fn is_kept(&self, slot: Slot, raft: &Raft) -> bool {
         if raft.is_leader() {
             let follows = |node| {
-                self.valid_acks(slot)
-                    .any(|(ack, peer)| ack.follower == node && !peer.is_silent)
+                self.valid_acks(slot).any(|(ack, peer)| ack.follower == node && !peer.is_silent)
             };
             raft.membership().is_quorum_with_me(follows)
         } else {
@@ -257,11 +248,7 @@ impl Quiescence {
     }
 
     pub(super) fn add_group(&mut self, slot: Slot) {
-        let acks = GroupAcks {
-            leader: None,
-            acks: InlineVec::new(),
-            terms: Vec::new(),
-        };
+        let acks = GroupAcks { leader: None, acks: InlineVec::new(), terms: Vec::new() };
         self.groups.insert(slot, acks);
     }
 
@@ -332,10 +319,7 @@ impl Replicas<'_> {
             answered_at: Nanos(0),
             is_silent: true,
         };
-        *peers = nodes
-            .iter()
-            .map(|node| (*node, peers.remove(node).unwrap_or(unheard)))
-            .collect();
+        *peers = nodes.iter().map(|node| (*node, peers.remove(node).unwrap_or(unheard))).collect();
         *version += 1;
     }
 

@@ -124,11 +124,7 @@ impl SegmentMap {
         let files = headers.iter().zip(sizes.chain([growing_size]));
         Self {
             files: files
-                .map(|(header, size)| SegmentFile {
-                    header: *header,
-                    size,
-                    layout: 0,
-                })
+                .map(|(header, size)| SegmentFile { header: *header, size, layout: 0 })
                 .collect(),
             next_number,
             growing: FooterBuilder::resumed(blocks_sum, growing_size),
@@ -152,8 +148,7 @@ impl SegmentMap {
 
     /// The number of the first segment, or of the next if there is none.
     pub(crate) fn first_number(&self) -> u32 {
-        self.first()
-            .map_or(self.next_number, |file| file.header.segment)
+        self.first().map_or(self.next_number, |file| file.header.segment)
     }
 
     pub(crate) fn next_number(&self) -> u32 {
@@ -213,9 +208,7 @@ impl SegmentMap {
     pub(crate) fn start_of_newest(&self, bytes: u64) -> Option<Offset> {
         let mut size = 0;
         let file = self.files.iter().rev().find(|file| {
-            size += file
-                .size
-                .saturating_sub(file.begin().position + SECTOR_SIZE as u64);
+            size += file.size.saturating_sub(file.begin().position + SECTOR_SIZE as u64);
             size >= bytes
         });
         file.map(|file| file.header.first_offset)
@@ -300,9 +293,7 @@ impl SegmentMap {
     /// Remembers where a read ended.
     pub(crate) fn learn(&mut self, point: Point) {
         // The end of a segment is the beginning of the next.
-        let is_within = self
-            .file(point.number)
-            .is_some_and(|file| point.position < file.size);
+        let is_within = self.file(point.number).is_some_and(|file| point.position < file.size);
         if !is_within || self.cursors.contains(&point) {
             return;
         }
@@ -365,14 +356,9 @@ impl SegmentMap {
         if was.size == 0 {
             // The next segment's header is still to be rebuilt.
             let next = self.files.get_mut(at + 1);
-            next.expect("it is not the active segment")
-                .header
-                .previous_size = new.size;
+            next.expect("it is not the active segment").header.previous_size = new.size;
         }
-        if self
-            .last()
-            .is_some_and(|last| last.header.segment == number)
-        {
+        if self.last().is_some_and(|last| last.header.segment == number) {
             self.growing = built;
             return;
         }
@@ -407,9 +393,7 @@ impl SegmentMap {
         let growing = self.growing.points();
         let in_growing = || {
             let count = growing.partition_point(|point| is_before(&Point::of(number, point)));
-            count
-                .checked_sub(1)
-                .map(|at| Point::of(number, &growing[at]))
+            count.checked_sub(1).map(|at| Point::of(number, &growing[at]))
         };
         let index = self.indexes.iter().find(|index| index.number == number);
         let indexed = match index {
@@ -421,10 +405,7 @@ impl SegmentMap {
         let cursors = cursors.filter(|point| point.number == number && is_before(point));
         let reentries = self.reentries.iter().copied();
         let reentries = reentries.filter(|point| point.number == number && is_before(point));
-        let known = cursors
-            .chain(reentries)
-            .chain(indexed)
-            .chain([file.begin()]);
+        let known = cursors.chain(reentries).chain(indexed).chain([file.begin()]);
         known.max_by_key(|point| (point.prev_index, point.position))
     }
 }
@@ -442,10 +423,7 @@ mod tests {
     use crate::id::{ClusterId, GroupId, Term, UnixSeconds};
     use crate::log::segment::StatePlace;
 
-    const STATE: StatePlace = StatePlace {
-        voter_count: 3,
-        ..StatePlace::NONE
-    };
+    const STATE: StatePlace = StatePlace { voter_count: 3, ..StatePlace::NONE };
     const HEAD_SIZE: u64 = STATE.head_size as u64;
     const FILE_SIZE: u64 = HEAD_SIZE + 8_192;
 
@@ -555,22 +533,14 @@ mod tests {
         assert_eq!(kept(None, None, 999), None);
         assert_eq!(kept(Some(3 * size), None, 0), Some(16));
         assert_eq!(kept(Some(3 * size + 1), None, 0), None);
-        assert_eq!(
-            kept(Some(0), None, 0),
-            Some(48),
-            "the active segment is kept"
-        );
+        assert_eq!(kept(Some(0), None, 0), Some(48), "the active segment is kept");
         // A segment's records are at least as old as the next segment.
         assert_eq!(kept(None, Some(50), 250), None);
         assert_eq!(kept(None, Some(50), 251), Some(16));
         // Without a date nothing expires.
         assert_eq!(kept(None, Some(50), 999), Some(32));
         assert_eq!(kept(None, Some(50), 0), None);
-        assert_eq!(
-            kept(Some(2 * size), Some(50), 250),
-            Some(32),
-            "either limit trims"
-        );
+        assert_eq!(kept(Some(2 * size), Some(50), 250), Some(32), "either limit trims");
     }
 
     #[test]
@@ -587,16 +557,10 @@ mod tests {
         }
         assert_eq!(map.indexes.len(), SEGMENT_INDEX_COUNT_MAX);
         assert_eq!(map.cursors.len(), CURSOR_COUNT_MAX);
-        assert!(
-            map.lacks_index(0),
-            "the least recently used index is evicted"
-        );
+        assert!(map.lacks_index(0), "the least recently used index is evicted");
         assert_eq!(map.point_of_index(Index(8)), Some(point(0, 0)));
         // The end of a file is not remembered.
-        map.learn(Point {
-            position: FILE_SIZE,
-            ..point(5, 8)
-        });
+        map.learn(Point { position: FILE_SIZE, ..point(5, 8) });
         assert_eq!(map.point_of_index(Index(48)), Some(point(5, 0)));
     }
 

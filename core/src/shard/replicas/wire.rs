@@ -22,26 +22,17 @@ pub(super) fn encode_message(
 ) -> Outgoing {
     let (group, durable_through) = (group.0, durable.0);
     match message {
-        raft::Message::VoteRequest {
-            pre,
-            transfer,
-            term,
-            last_index,
-            last_term,
-        } => encoder.frame(&VoteRequest {
-            group,
-            pre: u8::from(pre),
-            transfer: u8::from(transfer),
-            term: term.0,
-            last_index: last_index.0,
-            last_term: last_term.0,
-        }),
-        raft::Message::VoteReply {
-            pre,
-            granted,
-            term,
-            voter_term,
-        } => encoder.frame(&VoteReply {
+        raft::Message::VoteRequest { pre, transfer, term, last_index, last_term } => {
+            encoder.frame(&VoteRequest {
+                group,
+                pre: u8::from(pre),
+                transfer: u8::from(transfer),
+                term: term.0,
+                last_index: last_index.0,
+                last_term: last_term.0,
+            })
+        }
+        raft::Message::VoteReply { pre, granted, term, voter_term } => encoder.frame(&VoteReply {
             group,
             pre: u8::from(pre),
             granted: u8::from(granted),
@@ -49,25 +40,17 @@ pub(super) fn encode_message(
             voter_term: voter_term.0,
             durable_through,
         }),
-        raft::Message::AppendAck {
-            term,
-            matched,
-            index,
-            conflict_term,
-            prev_index,
-        } => encoder.frame(&AppendEntriesAck {
-            group,
-            matched: u8::from(matched),
-            term: term.0,
-            index: index.0,
-            conflict_term: conflict_term.0,
-            prev_index: prev_index.0,
-            durable_through,
-        }),
-        raft::Message::TimeoutNow { term } => encoder.frame(&TimeoutNow {
-            group,
-            term: term.0,
-        }),
+        raft::Message::AppendAck { term, matched, index, conflict_term, prev_index } => encoder
+            .frame(&AppendEntriesAck {
+                group,
+                matched: u8::from(matched),
+                term: term.0,
+                index: index.0,
+                conflict_term: conflict_term.0,
+                prev_index: prev_index.0,
+                durable_through,
+            }),
+        raft::Message::TimeoutNow { term } => encoder.frame(&TimeoutNow { group, term: term.0 }),
         raft::Message::StateReport(report) => encode_report(
             encoder,
             raft,
@@ -118,16 +101,12 @@ pub(crate) fn decode_message(message: &Message<'_>) -> Option<(GroupId, raft::Me
                 voter_term: Term(body.voter_term.to_native()),
             },
         ),
-        Message::TimeoutNow(body) => (
-            body.group,
-            raft::Message::TimeoutNow {
-                term: Term(body.term.to_native()),
-            },
-        ),
-        Message::StateReport(body) => (
-            body.group,
-            raft::Message::StateReport(decode_report(&StateReport::owned(body).ok()?)),
-        ),
+        Message::TimeoutNow(body) => {
+            (body.group, raft::Message::TimeoutNow { term: Term(body.term.to_native()) })
+        }
+        Message::StateReport(body) => {
+            (body.group, raft::Message::StateReport(decode_report(&StateReport::owned(body).ok()?)))
+        }
         _ => return None,
     };
     Some((GroupId(group.to_native()), message))
@@ -173,23 +152,14 @@ pub(super) fn decode_member_report(
 ) -> Option<(raft::Report, ConfigurationReport)> {
     let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
     let entry = |it: &GroupMembers| {
-        let configuration = Configuration::new(
-            &nodes(&it.voters),
-            &nodes(&it.outgoing),
-            &nodes(&it.learners),
-        )
-        .ok()?;
+        let configuration =
+            Configuration::new(&nodes(&it.voters), &nodes(&it.outgoing), &nodes(&it.learners))
+                .ok()?;
         Some(ConfigurationEntry {
-            block: BlockId {
-                index: Index(it.index),
-                term: Term(it.term),
-            },
+            block: BlockId { index: Index(it.index), term: Term(it.term) },
             configuration,
         })
     };
     let (committed, latest) = (entry(&body.committed)?, entry(&body.latest)?);
-    Some((
-        decode_report(&body.report),
-        ConfigurationReport { committed, latest },
-    ))
+    Some((decode_report(&body.report), ConfigurationReport { committed, latest }))
 }

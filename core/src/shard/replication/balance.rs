@@ -63,8 +63,7 @@ impl Member {
     }
 
     fn is_eligible(&self, now: Nanos) -> bool {
-        self.stable_since
-            .is_some_and(|since| now.since(since.max(self.failed_at)) >= self.hold_off)
+        self.stable_since.is_some_and(|since| now.since(since.max(self.failed_at)) >= self.hold_off)
     }
 }
 
@@ -145,36 +144,29 @@ impl Balancer {
     ) -> bool {
         if self.revision.0 != topology.revision {
             (self.revision, self.quotas, self.settled) = ((topology.revision, now), None, None);
-            self.kept
-                .retain(|group, _| topology.logs.contains_key(group));
+            self.kept.retain(|group, _| topology.logs.contains_key(group));
             self.round_at = self.round_at.min(now.after(URGENT_INTERVAL));
         }
         if now < self.round_at {
             return false;
         }
         let is_forced = now < self.forced_until;
-        self.round_at = now.after(if is_forced {
-            URGENT_INTERVAL
-        } else {
-            ROUND_INTERVAL
-        });
+        self.round_at = now.after(if is_forced { URGENT_INTERVAL } else { ROUND_INTERVAL });
         if self.quotas.is_none() && (is_forced || now.since(self.revision.1) >= HOLD_OFF_MIN) {
             (self.quotas, self.settled) = (Some(quotas(topology, self.shard)), None);
         }
-        let peers = peers
-            .filter(|(id, _)| may_lead(topology, *id))
-            .map(|(id, since)| {
-                let mut peer = self.peers.remove(&id).unwrap_or(Member {
-                    stable_since: None,
-                    hold_off: HOLD_OFF_MIN,
-                    failed_at: Nanos(0),
-                });
-                if peer.stable_since.is_some() && since != peer.stable_since {
-                    peer.fail(now);
-                }
-                peer.stable_since = since;
-                (id, peer)
+        let peers = peers.filter(|(id, _)| may_lead(topology, *id)).map(|(id, since)| {
+            let mut peer = self.peers.remove(&id).unwrap_or(Member {
+                stable_since: None,
+                hold_off: HOLD_OFF_MIN,
+                failed_at: Nanos(0),
             });
+            if peer.stable_since.is_some() && since != peer.stable_since {
+                peer.fail(now);
+            }
+            peer.stable_since = since;
+            (id, peer)
+        });
         self.peers = peers.collect();
         true
     }
@@ -192,16 +184,9 @@ impl Balancer {
             .iter()
             .enumerate()
             .filter(|(_, log)| log.leader == Some(self.me) && !log.is_transferring);
-        let is_live = |node| {
-            self.peers
-                .get(&node)
-                .is_some_and(|peer| peer.stable_since.is_some())
-        };
+        let is_live = |node| self.peers.get(&node).is_some_and(|peer| peer.stable_since.is_some());
         let moves = led.filter_map(|(at, log)| {
-            let targets = log
-                .voters
-                .iter()
-                .filter(|to| is_live(**to) && can_take(at, **to));
+            let targets = log.voters.iter().filter(|to| is_live(**to) && can_take(at, **to));
             let to = *targets.min_by_key(|to| counts.get(to).copied())?;
             *counts.entry(to).or_default() += 1;
             Some((at, to))
@@ -277,12 +262,8 @@ impl Balancer {
             }
             for (rank, to, count, lead_min) in targets {
                 is_settled = false;
-                let mut movable: Vec<_> = set
-                    .iter()
-                    .enumerate()
-                    .rev()
-                    .filter(|(_, at)| is_movable(**at, to))
-                    .collect();
+                let mut movable: Vec<_> =
+                    set.iter().enumerate().rev().filter(|(_, at)| is_movable(**at, to)).collect();
                 // Adjacent logs should end up on different nodes.
                 movable.sort_by_key(|(number, _)| number % voters.len() != rank);
                 let spreads = |at: &usize| {
@@ -305,27 +286,20 @@ impl Balancer {
         moves.truncate(ROUND_MOVES_MAX);
         self.settled = is_settled.then_some(state);
         self.move_count += moves.len() as u64;
-        self.moving = moves
-            .iter()
-            .map(|(at, to)| (logs[*at].group, (logs[*at].term, *to)))
-            .collect();
+        self.moving =
+            moves.iter().map(|(at, to)| (logs[*at].group, (logs[*at].term, *to))).collect();
         moves
     }
 
     /// Whether the last round's moves have all succeeded. A move that timed out counts as a
     /// failure of its target.
     fn finish_moves(&mut self, now: Nanos, logs: &[LogView<'_>]) -> bool {
-        let moved = || {
-            logs.iter()
-                .filter_map(|log| Some((log, self.moving.get(&log.group)?)))
-        };
+        let moved = || logs.iter().filter_map(|log| Some((log, self.moving.get(&log.group)?)));
         if moved().any(|(log, _)| log.leader.is_none()) {
             return false;
         }
-        let failed: BTreeSet<NodeId> = moved()
-            .filter(|(log, (term, _))| log.term <= *term)
-            .map(|(_, (_, to))| *to)
-            .collect();
+        let failed: BTreeSet<NodeId> =
+            moved().filter(|(log, (term, _))| log.term <= *term).map(|(_, (_, to))| *to).collect();
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| failed.contains(id)) {
             peer.fail(now);
         }
@@ -350,13 +324,7 @@ impl Balancer {
         let ranked = after.iter().chain(before).copied().enumerate();
         let mut targets: Vec<_> = ranked
             .filter(|(_, to)| eligible.contains(to) && improves(*to))
-            .map(|(rank, to)| {
-                (
-                    rank,
-                    to,
-                    (own.saturating_sub(count(to)) / ROUND_FRACTION).max(1),
-                )
-            })
+            .map(|(rank, to)| (rank, to, (own.saturating_sub(count(to)) / ROUND_FRACTION).max(1)))
             .collect();
         targets.sort_by_key(|(_, to, _)| count(*to));
         targets
@@ -392,9 +360,8 @@ fn quotas(topology: &Topology, shard: ShardId) -> Quotas {
             for node in set.keys() {
                 *excess.entry(*node).or_default() -= LOG_WEIGHT / set.len() as i64;
             }
-            if let Some((node, quota)) = set
-                .iter_mut()
-                .min_by_key(|(node, quota)| (**quota, excess[node]))
+            if let Some((node, quota)) =
+                set.iter_mut().min_by_key(|(node, quota)| (**quota, excess[node]))
             {
                 *quota += 1;
                 *excess.entry(*node).or_default() += LOG_WEIGHT;

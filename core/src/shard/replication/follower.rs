@@ -93,9 +93,7 @@ impl Replication<'_> {
             let (group, shape) = (&self.replicas.groups[slot], &self.cx.shape);
             let size = blocks.iter().map(|it| it.header().size).sum();
             let reserved = std::mem::take(&mut ahead) * shape.ring.run_size;
-            yields = self
-                .replicas
-                .must_leave_room(group, size, reserved as u64, shape);
+            yields = self.replicas.must_leave_room(group, size, reserved as u64, shape);
         }
         let count = if in_reserve || !yields && self.replicas.journal.takes_copies(ahead) {
             blocks.len()
@@ -107,10 +105,7 @@ impl Replication<'_> {
         };
         let ids: InlineVec<BlockId> = blocks[..count]
             .iter()
-            .map(|block| BlockId {
-                index: block.header().index,
-                term: block.header().term,
-            })
+            .map(|block| BlockId { index: block.header().index, term: block.header().term })
             .collect();
         let request = AppendRequest {
             term: claim.term,
@@ -120,13 +115,12 @@ impl Replication<'_> {
             blocks: &ids,
         };
         let mut accepted = None;
-        self.replicas()
-            .pass_to_raft(slot, request.term, |raft, out| {
-                accepted = match claim.supplier {
-                    Supplier::Leader(leader) => raft.append_entries(now, leader, &request, out),
-                    Supplier::Source => raft.append_decided(now, &request, out),
-                };
-            });
+        self.replicas().pass_to_raft(slot, request.term, |raft, out| {
+            accepted = match claim.supplier {
+                Supplier::Leader(leader) => raft.append_entries(now, leader, &request, out),
+                Supplier::Source => raft.append_decided(now, &request, out),
+            };
+        });
         let mut is_short =
             count < blocks.len() && request.term == self.replicas.groups[slot].raft().term();
         let Some(accepted) = accepted else {
@@ -160,9 +154,7 @@ impl Replication<'_> {
             self.replicas.sizes.uncommitted += u64::from(entry.size);
             if let Supplier::Leader(leader) = claim.supplier {
                 self.replicas.intake.on_block(leader, entry.size);
-                self.cx
-                    .stages
-                    .on_copied(leader, entry.place.lsn, entry.record_count);
+                self.cx.stages.on_copied(leader, entry.place.lsn, entry.record_count);
             }
             entries.push(entry);
         }
@@ -193,9 +185,7 @@ impl Replication<'_> {
         if is_short {
             // A live leader retries within an election timeout.
             let until = now.after(self.peers.liveness.timeouts().election);
-            self.replication
-                .space_queue
-                .on_rejected(now, slot, has_some, until);
+            self.replication.space_queue.on_rejected(now, slot, has_some, until);
         } else if has_some {
             self.replication.space_queue.on_served(slot);
         }

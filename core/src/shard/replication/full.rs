@@ -34,10 +34,8 @@ const YIELD_TIMEOUT_COUNT: u64 = 4;
 
 /// Heartbeats report fullness as a write that never ends. Earlier releases take that for a stalled disk,
 /// and move no leader there either.
-const FULL_WRITE_TIMES: [(Fullness, Nanos); 2] = [
-    (Fullness::Disk, Nanos(u64::MAX - 1)),
-    (Fullness::Journal, Nanos(u64::MAX)),
-];
+const FULL_WRITE_TIMES: [(Fullness, Nanos); 2] =
+    [(Fullness::Disk, Nanos(u64::MAX - 1)), (Fullness::Journal, Nanos(u64::MAX))];
 
 /// A log whose uncommitted blocks wait for full followers.
 #[derive(Clone, Copy, Debug)]
@@ -60,10 +58,7 @@ impl Replication<'_> {
     pub(super) fn reported_write_span(&self) -> Nanos {
         let own = self.replicas.full_nodes.get(&self.cx.config.me);
         let measured = self.replication.stall.writes.span(self.cx.now);
-        match FULL_WRITE_TIMES
-            .iter()
-            .find(|(level, _)| Some(level) == own)
-        {
+        match FULL_WRITE_TIMES.iter().find(|(level, _)| Some(level) == own) {
             Some((_, span)) => *span,
             // Peers move no leader to a disk that is this slow.
             None if self.is_overrun() => measured.max(WRITE_TIME_MAX),

@@ -73,16 +73,12 @@ impl Replication<'_> {
         let late = self.cx.lateness();
         let sent_at = Nanos(body.echo.to_native());
         self.peers.liveness.on_echo(now, late, from, sent_at);
-        self.replicas()
-            .on_peer_epoch(from, Some(body.epoch.to_native()));
+        self.replicas().on_peer_epoch(from, Some(body.epoch.to_native()));
         self.replicas.quiescence.on_answer(now, from);
         self.transfer.on_fragments(from, &body.fragments);
         let read_lease = self.peers.read_lease_of(from);
         for body_ack in body.acks.iter() {
-            let Some(slot) = self
-                .replicas
-                .active_slot(GroupId(body_ack.group.to_native()))
-            else {
+            let Some(slot) = self.replicas.active_slot(GroupId(body_ack.group.to_native())) else {
                 continue;
             };
             let ack = raft::BeatAck {
@@ -90,9 +86,8 @@ impl Replication<'_> {
                 round: body_ack.round.to_native(),
                 durable: Index(body_ack.durable.to_native()),
             };
-            self.replicas().pass_to_raft(slot, ack.term, |raft, out| {
-                raft.on_beat_ack(now, from, &ack, out)
-            });
+            self.replicas()
+                .pass_to_raft(slot, ack.term, |raft, out| raft.on_beat_ack(now, from, &ack, out));
             self.replicas.groups[slot].on_beat_acknowledged(from, &ack, read_lease);
             let raft = self.replicas.groups[slot].raft();
             if let Some(beat) = raft.beat()
@@ -101,9 +96,7 @@ impl Replication<'_> {
                 let knows_all = ack.round == beat.round
                     && [ack.durable, beat.durable, beat.commit] == [raft.last(); 3]
                     && body_ack.commit.to_native() == beat.commit.0;
-                self.replicas
-                    .quiescence
-                    .ack(slot, from, knows_all.then_some(beat), sent_at);
+                self.replicas.quiescence.ack(slot, from, knows_all.then_some(beat), sent_at);
             }
         }
     }
@@ -113,10 +106,8 @@ impl Replication<'_> {
         let slots = std::mem::take(&mut self.replicas.quiescence.unreported);
         for slots in slots.chunks(GROUP_COUNT_MAX) {
             let groups = slots.iter().map(|slot| &self.replicas.groups[*slot]);
-            let terms = groups.map(|group| GroupTerm {
-                term: group.raft().term().0,
-                group: group.id().0,
-            });
+            let terms =
+                groups.map(|group| GroupTerm { term: group.raft().term().0, group: group.id().0 });
             let terms = terms.collect();
             let frame = (self.cx.encoder).frame_v2(&v2::Message::Terms(Terms { terms }));
             for peer in self.peers.nodes() {
@@ -143,10 +134,8 @@ impl Replication<'_> {
             return;
         }
 
-        let (doubts_past, durable) = (
-            self.replicas().is_loss_durable(),
-            self.replicas.journal.durable(),
-        );
+        let (doubts_past, durable) =
+            (self.replicas().is_loss_durable(), self.replicas.journal.durable());
         let durable = self.replicas().reportable_lsn(durable);
         let heartbeat = Heartbeat {
             sent_at: now.0,
@@ -164,11 +153,7 @@ impl Replication<'_> {
             // group is quiescent.
             beats.truncate(GROUP_COUNT_MAX);
             let peer = self.peers.nodes()[place];
-            if !self
-                .peers
-                .liveness
-                .take_link_due(now, peer, !beats.is_empty())
-            {
+            if !self.peers.liveness.take_link_due(now, peer, !beats.is_empty()) {
                 continue;
             }
             let pace = self.peers.liveness.pace(peer);
@@ -188,10 +173,8 @@ impl Replication<'_> {
     fn pending_beats(&mut self) -> InlineVec<Vec<Beat>> {
         let peers = self.peers.nodes();
         let mut pending_beats = InlineVec::from_elem(Vec::new(), peers.len());
-        let connected: InlineVec<bool> = peers
-            .iter()
-            .map(|peer| self.peers.liveness.is_connected(*peer))
-            .collect();
+        let connected: InlineVec<bool> =
+            peers.iter().map(|peer| self.peers.liveness.is_connected(*peer)).collect();
         let version = self.replicas.quiescence.version();
         for slot in self.replicas.groups.take_due_beats(version) {
             let group = &self.replicas.groups[slot];

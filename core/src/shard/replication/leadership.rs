@@ -32,16 +32,8 @@ impl Replication<'_> {
                 .filter(|_| self.peers.speaks_v2(peer))
                 .filter(|_| is_leaving || !self.peers.liveness.is_lossy(now, peer))
         };
-        let peers = self
-            .peers
-            .nodes()
-            .iter()
-            .map(|peer| (*peer, stable_since(*peer)));
-        if !self
-            .replication
-            .balancer
-            .begin_round(now, &self.cx.topology, peers)
-        {
+        let peers = self.peers.nodes().iter().map(|peer| (*peer, stable_since(*peer)));
+        if !self.replication.balancer.begin_round(now, &self.cx.topology, peers) {
             return;
         }
         let unlinked = self.find_unlinked();
@@ -88,9 +80,7 @@ impl Replication<'_> {
             };
             let lacks = |it: NodeId| {
                 !troubled.contains(&it.0)
-                    && liveness
-                        .report(now, peer)
-                        .is_some_and(|list| list.contains(&it.0))
+                    && liveness.report(now, peer).is_some_and(|list| list.contains(&it.0))
             };
             let is_linked = is_leaving || !others(at).any(lacks);
             helps && is_linked && is_acceptable && self.is_caught_up(slot, peer)
@@ -122,20 +112,14 @@ impl Replication<'_> {
     /// Excludes the log of a client's transfer request from balancing on the target node.
     pub(super) fn keep_transferred(&mut self, body: &ArchivedTransfer) {
         let (group, to) = (GroupId(body.group.to_native()), NodeId(body.to.to_native()));
-        let raft = self
-            .replicas
-            .active_slot(group)
-            .map(|slot| self.replicas.groups[slot].raft());
+        let raft = self.replicas.active_slot(group).map(|slot| self.replicas.groups[slot].raft());
         let Some(term) = raft.filter(|raft| raft.is_leader()).map(|raft| raft.term()) else {
             return;
         };
         if to == self.cx.config.me {
             self.replication.balancer.keep(group, term);
         } else if self.peers.speaks_v2(to) {
-            let keep = KeepLeader {
-                term: term.0 + 1,
-                group: group.0,
-            };
+            let keep = KeepLeader { term: term.0 + 1, group: group.0 };
             let frame = self.cx.encoder.frame_v2(&v2::Message::KeepLeader(keep));
             self.cx.send(to, Lane::Control, frame);
         }
@@ -156,8 +140,7 @@ impl Replication<'_> {
             if self.replicas.groups[slot].is_transferring()
                 && let Some(to) = self.successor(slot, |_| true)
             {
-                self.replicas()
-                    .notify_raft(slot, |raft, out| raft.retarget(to, out));
+                self.replicas().notify_raft(slot, |raft, out| raft.retarget(to, out));
             }
         }
     }
@@ -182,11 +165,7 @@ impl Replication<'_> {
                 self.replicas().notify_raft(slot, |raft, out| {
                     result = raft.transfer(now, to, out);
                 });
-                leader = self.replicas.groups[slot]
-                    .raft()
-                    .leader()
-                    .unwrap_or_default()
-                    .0;
+                leader = self.replicas.groups[slot].raft().leader().unwrap_or_default().0;
                 match result {
                     Ok(()) => TransferOutcome::Started,
                     Err(TransferRefusal::NotLeader { .. }) => TransferOutcome::NotLeader,
@@ -198,11 +177,7 @@ impl Replication<'_> {
             }
         };
         let request = body.request.to_native();
-        let reply = TransferReply {
-            request,
-            leader,
-            outcome: outcome.code(),
-        };
+        let reply = TransferReply { request, leader, outcome: outcome.code() };
         self.cx.reply(connection, &reply);
     }
 }

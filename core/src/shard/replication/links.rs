@@ -73,8 +73,7 @@ impl Replication<'_> {
         } else if self.peers.liveness.is_idle(now) && !group.is_stopped() {
             let timeout = (self.peers.liveness).busy_timeout(now, group.raft().membership());
             self.replicas.groups.wake(slot);
-            self.replicas()
-                .notify_raft(slot, |raft, _| raft.expedite_election(now, timeout));
+            self.replicas().notify_raft(slot, |raft, _| raft.expedite_election(now, timeout));
         }
     }
 
@@ -134,12 +133,7 @@ impl Replication<'_> {
         let now = self.cx.now;
         let since = self.replication.links.worse_since.take();
         // Saves a scan of all groups.
-        if !self
-            .peers
-            .nodes()
-            .iter()
-            .any(|peer| self.peers.liveness.is_lossy(now, *peer))
-        {
+        if !self.peers.nodes().iter().any(|peer| self.peers.liveness.is_lossy(now, *peer)) {
             return;
         }
         for slot in self.replicas.groups.slots() {
@@ -149,11 +143,7 @@ impl Replication<'_> {
                 continue;
             };
             self.replication.balancer.move_count += u64::from(since.is_none());
-            let since = *self
-                .replication
-                .links
-                .worse_since
-                .get_or_insert(since.unwrap_or(now));
+            let since = *self.replication.links.worse_since.get_or_insert(since.unwrap_or(now));
             if now.since(since) < TRANSFER_TIME {
                 self.replicas().try_transfer(slot, to);
             } else {

@@ -86,8 +86,7 @@ impl Replication<'_> {
             return;
         }
         if self.replicas.groups[slot].raft().is_leader() {
-            self.replicas()
-                .notify_raft(slot, |raft, out| raft.tick(now, out));
+            self.replicas().notify_raft(slot, |raft, out| raft.tick(now, out));
         } else if !self.replication.stall.is_declared() && !self.defers_election(slot) {
             *election_count += 1;
             if *election_count > TURN_ELECTION_COUNT_MAX
@@ -96,8 +95,7 @@ impl Replication<'_> {
                 let spread = Nanos(ELECTION_SPACING.0 * *election_count);
                 self.replicas.groups[slot].postpone_election(now, spread);
             }
-            self.replicas()
-                .with_raft(slot, |raft, out| raft.tick(now, out));
+            self.replicas().with_raft(slot, |raft, out| raft.tick(now, out));
         }
     }
 
@@ -139,8 +137,7 @@ impl Replication<'_> {
         self.peers.liveness.on_connected(peer, false);
         for slot in self.replicas.groups.slots() {
             if !self.replicas.groups[slot].is_stopped() && !self.should_yield(slot) {
-                self.replicas()
-                    .with_raft(slot, |raft, out| raft.on_peer_refused(now, peer, out));
+                self.replicas().with_raft(slot, |raft, out| raft.on_peer_refused(now, peer, out));
             }
         }
     }

@@ -101,10 +101,7 @@ impl ReplicationState {
 
     #[cfg(feature = "sim")]
     pub(super) fn assert_invariants(&self) {
-        assert!(
-            self.pulls.list.len() <= crate::limits::PULL_COUNT_MAX,
-            "pulls exceed their limit"
-        );
+        assert!(self.pulls.list.len() <= crate::limits::PULL_COUNT_MAX, "pulls exceed their limit");
     }
 }
 

@@ -35,18 +35,10 @@ impl Replication<'_> {
         }
         let whole = self.storage().intake_limit();
         let is_near = whole.is_none() && is_cache_short(self.replicas, &self.cx.shape);
-        let interval = if is_near {
-            ONSET_INTERVAL
-        } else {
-            REPORT_INTERVAL
-        };
+        let interval = if is_near { ONSET_INTERVAL } else { REPORT_INTERVAL };
         self.replication.overload.report_at = now.after(interval);
         self.cx.pace.is_behind = whole.is_some_and(|it| {
-            it < 2 * self
-                .cx
-                .pace
-                .journal_rate()
-                .max(self.cx.shape.ring.file_size / 16)
+            it < 2 * self.cx.pace.journal_rate().max(self.cx.shape.ring.file_size / 16)
         });
         let intake = &mut self.replicas.intake;
         let least = self.cx.shape.ring.file_size / 64;
@@ -55,12 +47,7 @@ impl Replication<'_> {
             let bytes_per_second = limit.unwrap_or(0);
             let frame = (self.cx.encoder)
                 .frame_v2(&v2::Message::IntakeLimit(IntakeLimit { bytes_per_second }));
-            for peer in self
-                .peers
-                .nodes()
-                .iter()
-                .filter(|it| self.peers.speaks_v5(**it))
-            {
+            for peer in self.peers.nodes().iter().filter(|it| self.peers.speaks_v5(**it)) {
                 self.cx.send(*peer, Lane::Control, frame.clone());
             }
         }

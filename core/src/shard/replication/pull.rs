@@ -22,7 +22,9 @@ enum Stage {
         due: Nanos,
     },
     /// The blocks through `last` are received, but may not be durable.
-    Storing { last: Index },
+    Storing {
+        last: Index,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +41,7 @@ pub(crate) struct Pull {
 impl Pull {
     /// The blocks still to be fetched.
     fn range(&self, first: Index, previous_sum: Option<u32>) -> BlockRange {
-        BlockRange {
-            first,
-            last: self.last,
-            previous_sum,
-            sum: self.sum,
-        }
+        BlockRange { first, last: self.last, previous_sum, sum: self.sum }
     }
 }
 
@@ -140,9 +137,7 @@ impl Replication<'_> {
         let next = group.raft().known_index().next();
         let fragment = self.transfer.fragments.size_and_sum(group.id(), next);
         let range = pull.range(next, None);
-        let number = self
-            .transfer()
-            .request_blocks(pull.slot, pull.source, range, fragment);
+        let number = self.transfer().request_blocks(pull.slot, pull.source, range, fragment);
         let due = now.after(FETCH_TIMEOUT);
         pull.stage = Stage::Requested { next, number, due };
         self.replication.pulls.list.push(pull);

@@ -45,8 +45,7 @@ impl Referrals {
     /// A peer has reconnected. A referral may have been lost, which is not the source's fault.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.list.retain(|referred| referred.peer != peer);
-        self.failed
-            .retain(|(_, to, source), _| *to != peer && *source != peer);
+        self.failed.retain(|(_, to, source), _| *to != peer && *source != peer);
     }
 
     fn take(&mut self, slot: Slot, peer: NodeId) -> Option<Referred> {
@@ -58,10 +57,7 @@ impl Referrals {
     fn record_failure(&mut self, now: Nanos, referred: Referred) {
         self.failed.retain(|_, backoff| !backoff.has_expired(now));
         let key = (referred.slot, referred.peer, referred.source);
-        self.failed
-            .entry(key)
-            .or_default()
-            .fail(now, RETRY_DELAY_MAX);
+        self.failed.entry(key).or_default().fail(now, RETRY_DELAY_MAX);
     }
 
     fn is_backed_off(&self, now: Nanos, slot: Slot, peer: NodeId, source: NodeId) -> bool {
@@ -81,23 +77,13 @@ impl Replication<'_> {
             self.replication.referrals.record_failure(now, before);
         }
         let raft = self.replicas.groups[slot].raft();
-        let progress = raft
-            .progress(peer)
-            .filter(|progress| progress.may_be_referred());
+        let progress = raft.progress(peer).filter(|progress| progress.may_be_referred());
         if progress.is_none() || !self.is_near(peer) || self.transfer().is_move_limited(slot) {
             return false;
         }
         self.settle_referrals();
         let is_peers = |referred: &&Referred| referred.peer == peer;
-        if self
-            .replication
-            .referrals
-            .list
-            .iter()
-            .filter(is_peers)
-            .count()
-            >= PULL_COUNT_MAX
-        {
+        if self.replication.referrals.list.iter().filter(is_peers).count() >= PULL_COUNT_MAX {
             return false;
         }
         let Some((source, last, sum)) = self.source_for(slot, peer, next) else {
@@ -113,14 +99,8 @@ impl Replication<'_> {
             sum,
         });
         self.cx.send(peer, Lane::Bulk, frame);
-        self.replication.referrals.list.push(Referred {
-            slot,
-            peer,
-            source,
-            last,
-        });
-        self.replicas()
-            .notify_raft(slot, |raft, _| raft.referred(now, peer, last));
+        self.replication.referrals.list.push(Referred { slot, peer, source, last });
+        self.replicas().notify_raft(slot, |raft, _| raft.referred(now, peer, last));
         true
     }
 
@@ -128,30 +108,21 @@ impl Replication<'_> {
     fn source_for(&self, slot: Slot, peer: NodeId, next: Index) -> Option<(NodeId, Index, u32)> {
         let now = self.cx.now;
         let group = &self.replicas.groups[slot];
-        let others = group
-            .raft()
-            .membership()
-            .others()
-            .filter(|source| *source != peer);
+        let others = group.raft().membership().others().filter(|source| *source != peer);
         let known = others.filter_map(|source| {
             let (last, sum) = self.repair.agreement(slot).agreed(source)?;
             let progress = group.raft().progress(source)?;
             let is_durable =
                 progress.state() == ProgressState::Replicate && progress.matched() >= last;
             let is_live = self.peers.liveness.is_heard(now, source);
-            let is_backed_off = self
-                .replication
-                .referrals
-                .is_backed_off(now, slot, peer, source);
+            let is_backed_off = self.replication.referrals.is_backed_off(now, slot, peer, source);
             let is_usable = is_live && self.is_near(source);
             let is_fit = next <= last && is_durable && is_usable && !is_backed_off;
             is_fit.then_some((source, last, sum))
         });
         known.min_by_key(|(source, ..)| {
             let referrals = self.replication.referrals.list.iter();
-            referrals
-                .filter(|referred| referred.source == *source)
-                .count()
+            referrals.filter(|referred| referred.source == *source).count()
         })
     }
 
@@ -171,9 +142,7 @@ impl Replication<'_> {
             if matches!(progress.state(), ProgressState::Referred { .. }) {
                 self.replication.referrals.list.push(referred);
             } else if progress.matched() < referred.last {
-                self.replication
-                    .referrals
-                    .record_failure(self.cx.now, referred);
+                self.replication.referrals.record_failure(self.cx.now, referred);
             }
         }
     }
@@ -197,8 +166,7 @@ impl Replication<'_> {
             return;
         }
         self.replication.referrals.record_failure(now, referred);
-        self.replicas()
-            .notify_raft(slot, |raft, _| raft.referral_ended(now, from));
+        self.replicas().notify_raft(slot, |raft, _| raft.referral_ended(now, from));
     }
 }
 
@@ -209,12 +177,7 @@ mod tests {
     #[test]
     fn repeated_failures_double_the_backoff() {
         let (peer, source) = (NodeId(2), NodeId(3));
-        let referred = Referred {
-            slot: Slot::at(0),
-            peer,
-            source,
-            last: Index(9),
-        };
+        let referred = Referred { slot: Slot::at(0), peer, source, last: Index(9) };
         let mut referrals = Referrals::default();
         let mut now = Nanos(0);
         let mut pauses = vec![];

@@ -32,27 +32,14 @@ impl Replication<'_> {
 
     fn send_replicate(&mut self, slot: Slot, replicate: &Replicate) {
         let now = self.cx.now;
-        let &Replicate {
-            to,
-            term,
-            prev_index,
-            prev_term,
-            mut first,
-            last,
-        } = replicate;
+        let &Replicate { to, term, prev_index, prev_term, mut first, last } = replicate;
         let group = &self.replicas.groups[slot];
         let is_over = group.raft().term() != term || !group.raft().is_leader();
         if is_over && !bugs::is_on(Bug::SendAfterStepDown) {
             return;
         }
         if last < first {
-            let found = Found {
-                prev_index,
-                prev_term,
-                first,
-                last,
-                slices: InlineVec::new(),
-            };
+            let found = Found { prev_index, prev_term, first, last, slices: InlineVec::new() };
             // A probe must not overtake the chunk that it asks about.
             let lane = match self.awaits_chunk(slot, to) {
                 true => Lane::Bulk,
@@ -72,8 +59,7 @@ impl Replication<'_> {
                 return;
             };
             if self.awaits_chunk(slot, to) {
-                self.replicas()
-                    .notify_raft(slot, |raft, _| raft.put_off(to));
+                self.replicas().notify_raft(slot, |raft, _| raft.put_off(to));
                 return;
             }
             first = found.last.next();
@@ -94,8 +80,7 @@ impl Replication<'_> {
         }
         if !self.peers.liveness.is_heard(now, peer) {
             // Raft retries after a delay, or as soon as the peer is heard.
-            self.replicas()
-                .notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
+            self.replicas().notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
             return;
         }
         if next < self.replicas.groups[slot].first_kept() {

@@ -67,11 +67,7 @@ mod tests {
         queue.on_rejected(Nanos(2), Slot::at(3), false, UNTIL);
         queue.on_rejected(Nanos(3), Slot::at(7), false, UNTIL);
         let ahead = |queue: &SpaceQueue| [7, 3, 5].map(|at| queue.ahead_of(Nanos(4), Slot::at(at)));
-        assert_eq!(
-            ahead(&queue),
-            [0, 1, 2],
-            "the first group has no reservation ahead of it"
-        );
+        assert_eq!(ahead(&queue), [0, 1, 2], "the first group has no reservation ahead of it");
         // A partly served group goes to the back.
         queue.on_rejected(Nanos(4), Slot::at(7), true, UNTIL);
         assert_eq!(ahead(&queue), [1, 0, 2]);

@@ -78,8 +78,7 @@ impl Writes {
 
     /// The age of the oldest write in flight, or 0.
     pub(super) fn age(&self, now: Nanos) -> Nanos {
-        self.oldest()
-            .map_or(Nanos(0), |(_, submitted_at)| now.since(submitted_at))
+        self.oldest().map_or(Nanos(0), |(_, submitted_at)| now.since(submitted_at))
     }
 
     /// The same, including the marker's write.
@@ -134,9 +133,7 @@ impl Stall {
             true => "; leadership was handed over",
             false => "",
         };
-        Some(format!(
-            "disk stalls: a journal write has been pending for {millis} ms{led}"
-        ))
+        Some(format!("disk stalls: a journal write has been pending for {millis} ms{led}"))
     }
 }
 
@@ -147,12 +144,8 @@ impl Replication<'_> {
         let is_half_over = self.replication.stall.writes.age(self.cx.now).0
             >= self.peers.liveness.timeouts().election.0 / 2;
         if raft.is_leader() && index > raft.durable() && is_half_over {
-            self.replication.stall.outpaced = self
-                .replication
-                .stall
-                .writes
-                .oldest()
-                .map(|(write, _)| write);
+            self.replication.stall.outpaced =
+                self.replication.stall.writes.oldest().map(|(write, _)| write);
         }
     }
 
@@ -162,10 +155,7 @@ impl Replication<'_> {
         let Some((write, submitted_at)) = self.replication.stall.writes.oldest() else {
             return;
         };
-        let (age, timeout) = (
-            now.since(submitted_at),
-            self.peers.liveness.timeouts().election,
-        );
+        let (age, timeout) = (now.since(submitted_at), self.peers.liveness.timeouts().election);
         if age.0 < timeout.0 / 2 {
             return;
         }
@@ -196,10 +186,7 @@ impl Replication<'_> {
         }
         self.replication.stall.declared = Some((write, now));
         self.replication.stall.pause_until = now.after(PAUSE);
-        self.cx
-            .effects
-            .list
-            .extend(self.replication.stall.alarm(now).map(Effect::Notice));
+        self.cx.effects.list.extend(self.replication.stall.alarm(now).map(Effect::Notice));
         for slot in slots {
             let has_faster_disk = |peer| self.peers.liveness.has_faster_disk(now, peer, age);
             if let Some(to) = self.successor(slot, has_faster_disk) {
@@ -286,10 +273,7 @@ mod tests {
         assert_eq!(stall.alarm(MS(900)), None);
         stall.declared = Some((WriteId(1), MS(100)));
         let alarm = stall.alarm(MS(1_250)).expect("it stalls");
-        assert!(
-            alarm.contains("1250 ms; leadership was handed over"),
-            "{alarm}"
-        );
+        assert!(alarm.contains("1250 ms; leadership was handed over"), "{alarm}");
         stall.writes.stored(MS(1_300), MS(0), WriteId(1));
         assert!(!stall.is_declared(), "the next write is another stall");
         assert_eq!(

@@ -70,14 +70,7 @@ impl Replication<'_> {
             let (is_current, verdict) = (self.is_caught_up(slot, peer), self.can_lead(slot, peer));
             let matched = raft.progress(peer).map(Progress::matched);
             let is_near = !self.is_far(slot, peer);
-            (
-                can_win,
-                is_current,
-                verdict.is_ok(),
-                verdict.err(),
-                is_near,
-                matched,
-            )
+            (can_win, is_current, verdict.is_ok(), verdict.err(), is_near, matched)
         };
         let peers = raft.membership().others();
         let able = peers.filter(|it| raft.voters().contains(it) && is_heard(*it) && helps(*it));

@@ -64,53 +64,30 @@ impl Requests<'_> {
         match kind {
             RequestKind::Append => {
                 let reason = redirect
-                    .map_or(NotCommittedReason::UnknownLog, |_| {
-                        NotCommittedReason::NotLeader
-                    })
+                    .map_or(NotCommittedReason::UnknownLog, |_| NotCommittedReason::NotLeader)
                     .code();
                 let outcome = Outcome::NotCommitted.code();
-                let reply = AppendReply {
-                    request,
-                    leader,
-                    outcome,
-                    reason,
-                    ..AppendReply::default()
-                };
+                let reply =
+                    AppendReply { request, leader, outcome, reason, ..AppendReply::default() };
                 self.cx.reply(connection, &reply);
             }
             RequestKind::Fetch => {
-                let outcome = redirect
-                    .map_or(FetchOutcome::UnknownLog, |_| FetchOutcome::NotLeader)
-                    .code();
-                let reply = FetchReply {
-                    request,
-                    leader,
-                    outcome,
-                    ..FetchReply::default()
-                };
+                let outcome =
+                    redirect.map_or(FetchOutcome::UnknownLog, |_| FetchOutcome::NotLeader).code();
+                let reply = FetchReply { request, leader, outcome, ..FetchReply::default() };
                 self.cx.reply(connection, &reply);
             }
             RequestKind::Trim => {
-                let outcome = redirect
-                    .map_or(TrimOutcome::UnknownLog, |_| TrimOutcome::NotLeader)
-                    .code();
-                let reply = TrimReply {
-                    request,
-                    leader,
-                    outcome,
-                    ..TrimReply::default()
-                };
+                let outcome =
+                    redirect.map_or(TrimOutcome::UnknownLog, |_| TrimOutcome::NotLeader).code();
+                let reply = TrimReply { request, leader, outcome, ..TrimReply::default() };
                 self.cx.reply(connection, &reply);
             }
             RequestKind::Transfer => {
                 let outcome = redirect
                     .map_or(TransferOutcome::UnknownLog, |_| TransferOutcome::NotLeader)
                     .code();
-                let reply = TransferReply {
-                    request,
-                    leader,
-                    outcome,
-                };
+                let reply = TransferReply { request, leader, outcome };
                 self.cx.reply(connection, &reply);
             }
         }
@@ -131,12 +108,7 @@ impl Requests<'_> {
             self.reply_absent(ack.connection, RequestKind::Append, ack.request.0, redirect);
         }
         for fetch in log.waiting.into_iter().chain(log.reading.into_values()) {
-            self.reply_absent(
-                fetch.connection,
-                RequestKind::Fetch,
-                fetch.request.0,
-                redirect,
-            );
+            self.reply_absent(fetch.connection, RequestKind::Fetch, fetch.request.0, redirect);
         }
     }
 }

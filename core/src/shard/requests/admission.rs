@@ -56,8 +56,7 @@ impl Outlet {
 
     fn reserve(&mut self, now: Nanos, claim: Claim, request: RequestId) {
         self.reserved_sizes[usize::from(claim.is_at_end)] += claim.size;
-        self.reserved
-            .push_back((request, claim, now.after(QUEUE_TIMEOUT)));
+        self.reserved.push_back((request, claim, now.after(QUEUE_TIMEOUT)));
     }
 
     fn release(&mut self, request: RequestId) -> Option<Claim> {

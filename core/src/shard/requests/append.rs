@@ -39,58 +39,32 @@ pub(super) struct AppendRefusal {
 
 impl AppendRefusal {
     pub(super) fn of(reason: NotCommittedReason) -> Self {
-        Self {
-            reason: reason.code(),
-            leader: None,
-            retry_after_us: 0,
-            detail: 0,
-            cause: None,
-        }
+        Self { reason: reason.code(), leader: None, retry_after_us: 0, detail: 0, cause: None }
     }
 
     pub(super) fn extended(reason: Reason, detail: u64) -> Self {
-        Self {
-            reason: reason.code(),
-            leader: None,
-            retry_after_us: 0,
-            detail,
-            cause: None,
-        }
+        Self { reason: reason.code(), leader: None, retry_after_us: 0, detail, cause: None }
     }
 
     pub(super) fn stale_epoch(newest: u32) -> Self {
-        refuse_producer(ProducerRefusal::Fenced {
-            newest: Epoch(newest),
-        })
+        refuse_producer(ProducerRefusal::Fenced { newest: Epoch(newest) })
     }
 
     /// The answer depends on a block that is about to commit.
     pub(super) fn uncommitted() -> Self {
-        Self {
-            retry_after_us: RETRY_AFTER_US / 10,
-            ..Self::overloaded()
-        }
+        Self { retry_after_us: RETRY_AFTER_US / 10, ..Self::overloaded() }
     }
 
     fn disk_full() -> Self {
-        Self {
-            retry_after_us: RETRY_AFTER_US,
-            ..Self::of(NotCommittedReason::DiskFull)
-        }
+        Self { retry_after_us: RETRY_AFTER_US, ..Self::of(NotCommittedReason::DiskFull) }
     }
 
     fn backpressure(cause: Cause) -> Self {
-        Self {
-            cause: Some(cause),
-            ..Self::overloaded()
-        }
+        Self { cause: Some(cause), ..Self::overloaded() }
     }
 
     pub(super) fn overloaded() -> Self {
-        Self {
-            retry_after_us: RETRY_AFTER_US,
-            ..Self::of(NotCommittedReason::Overloaded)
-        }
+        Self { retry_after_us: RETRY_AFTER_US, ..Self::of(NotCommittedReason::Overloaded) }
     }
 }
 
@@ -116,10 +90,7 @@ impl Requests<'_> {
     ) -> AppendReply {
         self.cx.counters.appends_refused += 1;
         if let Some(cause) = refusal.cause {
-            let end = self
-                .cx
-                .now
-                .after(Nanos::from_micros(refusal.retry_after_us.into()));
+            let end = self.cx.now.after(Nanos::from_micros(refusal.retry_after_us.into()));
             self.cx.backpressure.add(cause, self.cx.now, end);
             self.cx.stages.on_refused(self.cx.now, end);
         }
@@ -179,20 +150,16 @@ impl Requests<'_> {
         if self.requests.is_stopping && group.raft().is_leader() {
             return Err(AppendRefusal::of(NotCommittedReason::Stopping));
         }
-        group
-            .raft()
-            .can_propose()
-            .map_err(|refusal| match refusal {
-                ProposeRefusal::NotLeader { leader } => AppendRefusal {
-                    leader,
-                    ..AppendRefusal::of(NotCommittedReason::NotLeader)
-                },
-                ProposeRefusal::Transferring => AppendRefusal {
-                    retry_after_us: RETRY_AFTER_US,
-                    ..AppendRefusal::of(NotCommittedReason::Transferring)
-                },
-                ProposeRefusal::Full => AppendRefusal::backpressure(Cause::Uncommitted),
-            })?;
+        group.raft().can_propose().map_err(|refusal| match refusal {
+            ProposeRefusal::NotLeader { leader } => {
+                AppendRefusal { leader, ..AppendRefusal::of(NotCommittedReason::NotLeader) }
+            }
+            ProposeRefusal::Transferring => AppendRefusal {
+                retry_after_us: RETRY_AFTER_US,
+                ..AppendRefusal::of(NotCommittedReason::Transferring)
+            },
+            ProposeRefusal::Full => AppendRefusal::backpressure(Cause::Uncommitted),
+        })?;
         self.check_share(group)?;
         if group.log().restoring.is_some() {
             return Err(AppendRefusal::overloaded());
@@ -246,25 +213,15 @@ impl Requests<'_> {
     ) -> Result<(), AppendRefusal> {
         let (group, connection) = (&self.replicas.groups[slot], ack.connection);
         let is_sequenced = conditions.operation != Operation::Append;
-        let AppendHeader {
-            producer,
-            epoch,
-            sequence,
-            record_count,
-            ..
-        } = header;
+        let AppendHeader { producer, epoch, sequence, record_count, .. } = header;
 
         let mut verdict =
-            group
-                .producers()
-                .judge(producer, epoch, sequence, record_count, offset_min);
+            group.producers().judge(producer, epoch, sequence, record_count, offset_min);
         if conditions.operation == Operation::Resumed
             && verdict == Verdict::Refuse(ProducerRefusal::Unknown)
         {
             verdict =
-                group
-                    .producers()
-                    .judge(producer, epoch, Sequence(0), record_count, offset_min);
+                group.producers().judge(producer, epoch, Sequence(0), record_count, offset_min);
         }
         // Not all Kafka clients survive a gap. A transaction must not commit with one.
         if matches!(verdict, Verdict::Refuse(ProducerRefusal::Gap { .. }))
@@ -276,11 +233,7 @@ impl Requests<'_> {
             verdict = Verdict::Accept;
         }
 
-        let sender = Sender {
-            connection,
-            producer,
-            epoch,
-        };
+        let sender = Sender { connection, producer, epoch };
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
         // A Kafka producer's retry may be compressed or stamped differently.
@@ -313,31 +266,13 @@ impl Requests<'_> {
                 }
                 self.put_append(slot, &header, conditions, frame, ack)
             }
-            Verdict::Duplicate {
-                index,
-                first_offset,
-                ..
-            } => {
-                let is_kept = self.on_duplicate(
-                    slot,
-                    Ack {
-                        index,
-                        offset: first_offset,
-                        ..ack
-                    },
-                );
-                if is_kept {
-                    Ok(())
-                } else {
-                    Err(AppendRefusal::overloaded())
-                }
+            Verdict::Duplicate { index, first_offset, .. } => {
+                let is_kept = self.on_duplicate(slot, Ack { index, offset: first_offset, ..ack });
+                if is_kept { Ok(()) } else { Err(AppendRefusal::overloaded()) }
             }
             Verdict::Refuse(ProducerRefusal::Forgotten) => {
                 let group = &mut self.replicas.groups[slot];
-                if self.requests.logs[slot]
-                    .readmissions
-                    .take(sender, offset_min)
-                {
+                if self.requests.logs[slot].readmissions.take(sender, offset_min) {
                     return self.put_append(slot, &header, conditions, frame, ack);
                 }
                 // Any later append gets an offset at or after the committed end.
@@ -457,20 +392,12 @@ impl Requests<'_> {
             if !conditions.is_large {
                 self.replicas().put_time_index(slot);
             }
-            if self
-                .replicas()
-                .open_block(slot, BlockKind::Records, size)
-                .is_none()
-            {
+            if self.replicas().open_block(slot, BlockKind::Records, size).is_none() {
                 self.requests.refused_full_count += 1;
                 return Err(self.journal_full());
             }
         }
-        let block = self
-            .replicas
-            .journal
-            .open_block_mut()
-            .expect("opened just now");
+        let block = self.replicas.journal.open_block_mut().expect("opened just now");
         block.time_mark = self.replicas.groups[slot].producers().state().time;
         block.allows_attributes = conditions.has_attributes;
         block.allows_batch = conditions.is_batch;
@@ -507,10 +434,7 @@ impl Requests<'_> {
     }
 
     pub(super) fn acknowledge(&mut self, slot: Slot, index: Index, term: Term) {
-        while let Some(ack) = self.requests.logs[slot]
-            .acks
-            .pop_front_if(|ack| ack.index <= index)
-        {
+        while let Some(ack) = self.requests.logs[slot].acks.pop_front_if(|ack| ack.index <= index) {
             self.acknowledge_in_turn(slot, ack, term);
         }
         if !self.requests.logs[slot].retried.is_empty() {
@@ -587,8 +511,5 @@ fn refuse_producer(refusal: ProducerRefusal) -> AppendRefusal {
             (NotCommittedReason::WindowPassed, 0)
         }
     };
-    AppendRefusal {
-        detail,
-        ..AppendRefusal::of(reason)
-    }
+    AppendRefusal { detail, ..AppendRefusal::of(reason) }
 }

@@ -25,13 +25,8 @@ impl Requests<'_> {
             if is_sweep_due {
                 let since =
                     std::mem::replace(&mut self.requests.logs[slot].swept_end, group.end_offset());
-                count = count.min(
-                    group
-                        .producers()
-                        .latest()
-                        .count_since(since)
-                        .max(PRODUCER_COUNT_MAX),
-                );
+                count = count
+                    .min(group.producers().latest().count_since(since).max(PRODUCER_COUNT_MAX));
             }
             group.evict_producers(count);
         }

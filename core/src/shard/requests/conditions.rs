@@ -38,10 +38,7 @@ impl Requests<'_> {
 
     /// The offset of the next record, after those of the open block.
     pub(super) fn next_offset(&self, slot: Slot) -> Offset {
-        let (group, open) = (
-            &self.replicas.groups[slot],
-            self.replicas.journal.open_block(),
-        );
+        let (group, open) = (&self.replicas.groups[slot], self.replicas.journal.open_block());
         let open = open.filter(|block| block.start().group == group.id());
         open.map_or(group.tail().next_offset(), |block| block.next_offset())
     }
@@ -71,10 +68,7 @@ impl Requests<'_> {
                 return Err(AppendRefusal::uncommitted());
             }
             if wanted != end {
-                return Err(AppendRefusal::extended(
-                    Reason::EndMismatch,
-                    group.end_offset().0,
-                ));
+                return Err(AppendRefusal::extended(Reason::EndMismatch, group.end_offset().0));
             }
         }
         if conditions.token > fence {
@@ -89,8 +83,7 @@ impl Requests<'_> {
         self.requests.next_read += 1;
         let (id, now) = (self.requests.next_read, self.cx.now);
         self.requests.logs[slot].confirming.insert(id, (ack, reply));
-        self.replicas()
-            .notify_raft(slot, |raft, out| raft.read(now, id, out));
+        self.replicas().notify_raft(slot, |raft, out| raft.read(now, id, out));
     }
 
     /// The read with this id has ended.
@@ -126,17 +119,9 @@ impl Requests<'_> {
         }
         self.replicas().close_block();
         let group = &self.replicas.groups[slot];
-        let (fence, term, end) = (
-            group.producers().state().fence,
-            group.raft().term(),
-            group.tail().next_offset(),
-        );
-        let AppendHeader {
-            producer,
-            epoch,
-            sequence,
-            ..
-        } = *header;
+        let (fence, term, end) =
+            (group.producers().state().fence, group.raft().term(), group.tail().next_offset());
+        let AppendHeader { producer, epoch, sequence, .. } = *header;
         let (change, offset) = if conditions.operation == Operation::Fence {
             let token = fence.max(conditions.token);
             (Change::Fence(token), Offset(token))
@@ -147,22 +132,10 @@ impl Requests<'_> {
             (Change::Fence(fence), end)
         } else {
             self.requests.logs[slot].readmissions.revoke(producer);
-            (
-                Change::EndEpoch {
-                    producer,
-                    epoch,
-                    term,
-                    end,
-                },
-                end,
-            )
+            (Change::EndEpoch { producer, epoch, term, end }, end)
         };
         let index = self.put_control(slot, change)?;
-        self.requests.logs[slot].acks.push_back(Ack {
-            index,
-            offset,
-            ..ack
-        });
+        self.requests.logs[slot].acks.push_back(Ack { index, offset, ..ack });
         Ok(())
     }
 
@@ -186,10 +159,7 @@ impl Requests<'_> {
             return Err(self.journal_full());
         }
         self.replicas().close_block();
-        let entry = self
-            .replicas()
-            .put_change(slot, change)
-            .ok_or(self.journal_full())?;
+        let entry = self.replicas().put_change(slot, change).ok_or(self.journal_full())?;
         Ok(self.replicas.groups[slot].propose(entry))
     }
 }

@@ -31,15 +31,9 @@ impl Expiry {
         while let Some((_, offset)) = self.samples.pop_front_if(|(at, _)| now.since(*at) >= age) {
             self.expired = offset;
         }
-        if end
-            > self
-                .samples
-                .back()
-                .map_or(self.expired, |(_, offset)| *offset)
-        {
+        if end > self.samples.back().map_or(self.expired, |(_, offset)| *offset) {
             let step = step.0.max(1);
-            self.samples
-                .pop_back_if(|(at, _)| at.0 / step == now.0 / step);
+            self.samples.pop_back_if(|(at, _)| at.0 / step == now.0 / step);
             self.samples.push_back((now, end));
         }
         self.expired
@@ -63,8 +57,7 @@ impl Votes {
     }
 
     pub(super) fn drop_stale(&mut self, now: Nanos) {
-        self.received
-            .retain(|_, (at, _)| now.since(*at) <= REPORT_TTL);
+        self.received.retain(|_, (at, _)| now.since(*at) <= REPORT_TTL);
     }
 
     /// The offset below which records have reached this age for a peer; `None` if it is silent.
@@ -98,9 +91,7 @@ mod tests {
                 let now = Nanos::from_millis(second * 1_000);
                 let period = Nanos(age.saturating_mul(1_000_000_000));
                 let step = Nanos(period.0 / SAMPLE_COUNT);
-                let expired = expiry
-                    .advance(now, Offset(second.min(3_000)), period, step)
-                    .0;
+                let expired = expiry.advance(now, Offset(second.min(3_000)), period, step).0;
                 let older_than = |age: u64| second.saturating_sub(age).min(3_000);
                 assert!(expired <= older_than(age), "{age} s at {second}");
                 assert!(expired >= older_than(age.saturating_add(age / SAMPLE_COUNT)));

@@ -57,26 +57,19 @@ const LIST_OPEN: Offset = Offset(u64::MAX);
 
 fn stability(group: &Group, request: &FetchRequest) -> Option<Stability> {
     let (commit, end) = (group.raft().commit(), group.end_offset());
-    wants_stability(group, request).then(|| {
-        group
-            .producers()
-            .stability(commit, end, request.from == LIST_OPEN)
-    })
+    wants_stability(group, request)
+        .then(|| group.producers().stability(commit, end, request.from == LIST_OPEN))
 }
 
 fn wants_stability(group: &Group, request: &FetchRequest) -> bool {
-    matches!(
-        request.isolation,
-        Isolation::Uncommitted | Isolation::Committed
-    ) && !group.producers().state().transactions.is_unused()
+    matches!(request.isolation, Isolation::Uncommitted | Isolation::Committed)
+        && !group.producers().state().transactions.is_unused()
 }
 
 /// The offset at which a fetch stops and waits.
 pub(super) fn readable_end(group: &Group, request: &FetchRequest) -> Offset {
     let stability = (request.isolation == Isolation::Committed).then(|| stability(group, request));
-    stability
-        .flatten()
-        .map_or(group.end_offset(), |it| Offset(it.stable_end))
+    stability.flatten().map_or(group.end_offset(), |it| Offset(it.stable_end))
 }
 
 impl Requests<'_> {
@@ -137,8 +130,7 @@ impl Requests<'_> {
         } else {
             self.requests.logs[slot].reading.insert(id, request);
         }
-        self.replicas()
-            .notify_raft(slot, |raft, out| raft.read(now, id, out));
+        self.replicas().notify_raft(slot, |raft, out| raft.read(now, id, out));
     }
 
     /// A quorum has confirmed this leader since the read arrived.
@@ -146,10 +138,7 @@ impl Requests<'_> {
         assert!(self.replicas.groups[slot].raft().commit() >= index);
         self.settle_reply(slot, id, true);
         if let Some(request) = self.requests.logs[slot].reading.remove(&id) {
-            let request = FetchRequest {
-                mode: ReadMode::Committed,
-                ..request
-            };
+            let request = FetchRequest { mode: ReadMode::Committed, ..request };
             self.serve_fetch(slot, request);
         }
     }
@@ -272,11 +261,8 @@ impl Requests<'_> {
             let stable =
                 (end < group.end_offset()).then(|| group.tail().index_of_offset(Offset(end.0 - 1)));
             let last = stable.flatten().unwrap_or(group.raft().commit());
-            let last = if bugs::is_on(Bug::CacheServesUncommitted) {
-                Index(u64::MAX)
-            } else {
-                last
-            };
+            let last =
+                if bugs::is_on(Bug::CacheServesUncommitted) { Index(u64::MAX) } else { last };
             if let Some(blocks) = self.reader().fetch(slot, request, last) {
                 self.reply_blocks(slot, &request, blocks);
             }
@@ -400,11 +386,7 @@ impl Requests<'_> {
         outcome: FetchOutcome,
     ) -> FetchReply {
         let group = &self.replicas.groups[slot];
-        let retry_after_us = if outcome == FetchOutcome::Busy {
-            RETRY_AFTER_US
-        } else {
-            0
-        };
+        let retry_after_us = if outcome == FetchOutcome::Busy { RETRY_AFTER_US } else { 0 };
         FetchReply {
             request: request.request.0,
             end_offset: group.end_offset().0,

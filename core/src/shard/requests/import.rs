@@ -37,20 +37,13 @@ impl Requests<'_> {
             if self.replicas.groups[slot].producers().state().fence < request.fence {
                 _ = self.put_change(slot, Change::Fence(request.fence));
             }
-            _ = self.trim(
-                slot,
-                self.replicas.groups[slot]
-                    .end_offset()
-                    .min(Offset(request.start)),
-            );
+            _ = self.trim(slot, self.replicas.groups[slot].end_offset().min(Offset(request.start)));
         }
         let mut result = self.fill_to(slot, request.first);
         while result.is_ok() && !blocks.is_empty() {
             let block = Block::check(blocks).or(Err(ImportError::Malformed))?;
             blocks = &blocks[block.bytes().len()..];
-            result = block
-                .appends()
-                .try_for_each(|it| self.import_append(slot, &block, it));
+            result = block.appends().try_for_each(|it| self.import_append(slot, &block, it));
             block_count += usize::from(result.is_ok());
         }
         self.replicas().close_block();
@@ -63,10 +56,7 @@ impl Requests<'_> {
             && end >= request.first
             && group.start().0 >= request.start.min(end)
             && group.producers().committed_fence() >= request.fence;
-        Ok(Imported {
-            block_count,
-            settled_end: is_settled.then_some(end),
-        })
+        Ok(Imported { block_count, settled_end: is_settled.then_some(end) })
     }
 
     fn check_import(&self, slot: Slot) -> Outcome {
@@ -88,13 +78,8 @@ impl Requests<'_> {
             };
             let mut bytes = batch::header(0, record_count);
             batch::seal(0, &mut bytes);
-            let payload = Batch::parse(bytes)
-                .expect("it is valid")
-                .to_payload(0, NO_TIMESTAMP);
-            let header = AppendHeader {
-                record_count,
-                ..opaque_append(&payload)
-            };
+            let payload = Batch::parse(bytes).expect("it is valid").to_payload(0, NO_TIMESTAMP);
+            let header = AppendHeader { record_count, ..opaque_append(&payload) };
             self.check_import(slot)?;
             self.put_restored(slot, header, &payload, false)?;
         }
@@ -104,9 +89,7 @@ impl Requests<'_> {
     fn import_append(&mut self, slot: Slot, block: &Block<'_>, it: Append<'_>) -> Outcome {
         let (group, next) = (&self.replicas.groups[slot], self.next_offset(slot));
         if it.first_offset != next {
-            return (it.first_offset < next)
-                .then_some(())
-                .ok_or(Some(ImportError::Gap));
+            return (it.first_offset < next).then_some(()).ok_or(Some(ImportError::Gap));
         }
         let is_archived = group.log().tiering.is_on() && self.cx.topology.archive.is_some();
         if is_archived
@@ -122,9 +105,8 @@ impl Requests<'_> {
         self.check_import(slot)?;
         let group = &self.replicas.groups[slot];
         if block.fragment().is_some() {
-            let index = self
-                .store_fragment(slot, &it.header, std::iter::once(it.payload))
-                .or(Err(None))?;
+            let index =
+                self.store_fragment(slot, &it.header, std::iter::once(it.payload)).or(Err(None))?;
             let fragments = &mut self.requests.logs[slot].imported;
             fragments.retain(|(at, _)| at.0 + u64::from(FRAGMENT_COUNT_MAX) > index.0);
             fragments.push((index, it.header));
@@ -135,10 +117,7 @@ impl Requests<'_> {
             // Another cluster's ticket could fence this one's coordinator.
             let transactions = &group.producers().state().transactions;
             let new = transactions.marker(old.transaction, old.is_commit, Ticket::LEAST, next);
-            let marker = Marker {
-                stable_end: old.stable_end,
-                ..new
-            };
+            let marker = Marker { stable_end: old.stable_end, ..new };
             return self.put_marker(slot, marker).map(drop).or(Err(None));
         } else if let Some(stub) = stub.filter(|it| it.fragment_count > 0) {
             let (last, mut sum) = (group.tail().last_index(), FragmentsSum::default());
@@ -160,12 +139,8 @@ impl Requests<'_> {
         is_large: bool,
     ) -> Outcome {
         header.sequence = SEQUENCE_RESTORED;
-        let conditions = Conditions {
-            has_attributes: true,
-            is_batch: true,
-            is_large,
-            ..Conditions::NONE
-        };
+        let conditions =
+            Conditions { has_attributes: true, is_batch: true, is_large, ..Conditions::NONE };
         let copied = self.copy_append(slot, &header, &conditions, std::iter::once(payload));
         if is_large {
             self.replicas().close_block();

@@ -148,8 +148,7 @@ impl RequestsState {
     }
 
     pub(super) fn awaits_commit(&self) -> bool {
-        self.last_appended
-            .is_some_and(|slot| !self.logs[slot].acks.is_empty())
+        self.last_appended.is_some_and(|slot| !self.logs[slot].acks.is_empty())
     }
 
     pub(super) fn has_pending_appends(&self) -> bool {
@@ -235,27 +234,18 @@ impl Requests<'_> {
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
         self.requests.admission.forget(connection);
         for (slot, log) in self.requests.logs.iter_mut() {
-            if log
-                .waiting
-                .iter()
-                .any(|request| request.connection == connection)
-            {
+            if log.waiting.iter().any(|request| request.connection == connection) {
                 // Its deadline may change.
                 self.replicas.groups.wake(slot);
             }
             log.acks.retain(|ack| ack.connection != connection);
-            self.requests
-                .throttle
-                .forget(slot, &mut log.delayed, Some(connection));
+            self.requests.throttle.forget(slot, &mut log.delayed, Some(connection));
             log.retried.forget_connection(connection);
             log.uploads.forget_connection(connection);
-            log.confirming
-                .retain(|_, (ack, _)| ack.connection != connection);
+            log.confirming.retain(|_, (ack, _)| ack.connection != connection);
             log.trimming.retain(|wait| !wait.is_of(connection));
-            log.waiting
-                .retain(|request| request.connection != connection);
-            log.reading
-                .retain(|_, request| request.connection != connection);
+            log.waiting.retain(|request| request.connection != connection);
+            log.reading.retain(|_, request| request.connection != connection);
         }
     }
 }

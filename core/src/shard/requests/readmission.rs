@@ -66,10 +66,7 @@ mod tests {
         let mut readmissions = Readmissions::default();
         readmissions.grant(on(1, 0), Offset(100));
         readmissions.grant(on(2, 0), Offset(200));
-        assert!(
-            !readmissions.take(on(1, 0), Offset(200)),
-            "a delayed attempt"
-        );
+        assert!(!readmissions.take(on(1, 0), Offset(200)), "a delayed attempt");
         assert!(readmissions.take(on(2, 0), Offset(200)));
         readmissions.grant(on(1, 0), Offset(100));
         readmissions.revoke(ProducerId(7));
@@ -101,10 +98,7 @@ mod tests {
         for producer in 0..=PRODUCER_COUNT_MAX as u64 {
             readmissions.grant(sender(1, producer, 0), Offset(1));
         }
-        assert!(
-            !readmissions.take(sender(1, 0, 0), Offset(1)),
-            "the oldest is dropped"
-        );
+        assert!(!readmissions.take(sender(1, 0, 0), Offset(1)), "the oldest is dropped");
         assert!(readmissions.take(sender(1, 1, 0), Offset(1)));
         readmissions.revoke(ProducerId(3));
         assert!(!readmissions.take(sender(1, 3, 0), Offset(1)));

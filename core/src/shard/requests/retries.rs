@@ -64,8 +64,7 @@ impl Retries {
 
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
         self.list.retain(|ack| ack.connection != connection);
-        self.conflicts
-            .retain(|sender| sender.connection != connection);
+        self.conflicts.retain(|sender| sender.connection != connection);
     }
 }
 
@@ -74,11 +73,7 @@ mod tests {
     use super::*;
 
     fn ack(index: u64, connection: u64) -> Ack {
-        Ack {
-            index: Index(index),
-            connection: ConnectionId(connection),
-            ..Ack::default()
-        }
+        Ack { index: Index(index), connection: ConnectionId(connection), ..Ack::default() }
     }
 
     #[test]

@@ -67,10 +67,7 @@ impl Throttle {
     fn schedule(&mut self, slot: Slot, log: &mut DelayedAcks) {
         // A log keeps a little of the share that it has not used, so a quiet one goes ahead of all busy ones.
         log.served = log.served.max(self.served.saturating_sub(QUANTUM.into()));
-        let due = log
-            .list
-            .front()
-            .map(|it| log.served + u64::from(it.ack.size.min(QUANTUM)));
+        let due = log.list.front().map(|it| log.served + u64::from(it.ack.size.min(QUANTUM)));
         self.order.set(slot, due.unwrap_or(SlotQueue::NEVER));
     }
 
@@ -81,8 +78,7 @@ impl Throttle {
         log: &mut DelayedAcks,
         connection: Option<ConnectionId>,
     ) {
-        log.list
-            .retain(|it| connection.is_some_and(|closed| it.ack.connection != closed));
+        log.list.retain(|it| connection.is_some_and(|closed| it.ack.connection != closed));
         let size = log.list.iter().map(|it| u64::from(it.ack.size)).sum();
         if size < log.size {
             self.size -= std::mem::replace(&mut log.size, size) - size;
@@ -109,10 +105,7 @@ impl Requests<'_> {
     /// Queues a request's bytes for the rate, and returns true, if there is a limit.
     #[inline]
     pub(super) fn delay(&mut self, slot: Slot, ack: Ack, term: Option<Term>) -> bool {
-        let (group, log) = (
-            &self.replicas.groups[slot],
-            &mut self.requests.logs[slot].delayed,
-        );
+        let (group, log) = (&self.replicas.groups[slot], &mut self.requests.logs[slot].delayed);
         let is_limited = self.replicas.intake.is_limited()
             && group.id() != CATALOG
             && self.replicas.append_limit(group).is_some();
@@ -146,10 +139,8 @@ impl Requests<'_> {
                 let cost = time_for(size.into(), rate.max(throttle.size / 2));
                 let due = throttle.paid_at.after(cost);
                 if now < due {
-                    (throttle.cause, throttle.due) = (
-                        Some(cause),
-                        Some(due.clamp(now.after(WAIT_MIN), now.after(WAIT_MAX))),
-                    );
+                    (throttle.cause, throttle.due) =
+                        (Some(cause), Some(due.clamp(now.after(WAIT_MIN), now.after(WAIT_MAX))));
                     return;
                 }
                 throttle.paid_at = due;
@@ -163,10 +154,7 @@ impl Requests<'_> {
 
     /// Sends a log's oldest delayed acknowledgement, and returns whether it had one.
     pub(super) fn release_first(&mut self, slot: Slot) -> bool {
-        let (throttle, log) = (
-            &mut self.requests.throttle,
-            &mut self.requests.logs[slot].delayed,
-        );
+        let (throttle, log) = (&mut self.requests.throttle, &mut self.requests.logs[slot].delayed);
         let Some(Delayed { ack, commit, since }) = log.list.pop_front() else {
             return false;
         };
@@ -185,11 +173,8 @@ impl Requests<'_> {
 
     /// Whether a log's new block must wait, so that quiet logs find room in the journal and no long queue for it.
     pub(super) fn must_spare_journal(&self, slot: Slot, size: u32) -> bool {
-        let (group, journal, shape) = (
-            &self.replicas.groups[slot],
-            &self.replicas.journal,
-            &self.cx.shape,
-        );
+        let (group, journal, shape) =
+            (&self.replicas.groups[slot], &self.replicas.journal, &self.cx.shape);
         let unwritten = journal.last_lsn().0.saturating_sub(journal.durable().0);
         unwritten > UNWRITTEN_SIZE_MAX
             && unwritten > self.cx.pace.journal_rate() / 4
@@ -204,10 +189,8 @@ impl Requests<'_> {
         let (cause, group) = (throttle.cause?, &self.replicas.groups[slot]);
         let (rate, _) = self.replicas.append_limit(group)?;
         let size_max = rate.saturating_mul(2).min(self.cx.shape.ring.file_size / 8);
-        let (log, total) = (
-            &self.requests.logs[slot].delayed,
-            throttle.size + self.replicas.sizes.uncommitted,
-        );
+        let (log, total) =
+            (&self.requests.logs[slot].delayed, throttle.size + self.replicas.sizes.uncommitted);
         let own = log.size + group.uncommitted_size();
         // One append may be larger than a share, and must not be refused for ever.
         let has_turn = own == 0 && log.served <= throttle.served;

@@ -61,10 +61,7 @@ impl RequestsState {
     }
 
     pub(crate) fn wanted_local_start(&self, slot: Slot) -> Offset {
-        self.logs[slot]
-            .tier
-            .as_ref()
-            .map_or(Offset(0), |it| it.local_start)
+        self.logs[slot].tier.as_ref().map_or(Offset(0), |it| it.local_start)
     }
 }
 
@@ -77,12 +74,9 @@ impl Requests<'_> {
         match offer {
             Offer::Object(head, until) => work.object = Some((head, until)),
             Offer::Found(link, until) => work.add_evidence(link, until, self.cx.now),
-            Offer::Expired {
-                origin,
-                limits,
-                start,
-                position,
-            } => work.expired = Some((origin, limits, start, position)),
+            Offer::Expired { origin, limits, start, position } => {
+                work.expired = Some((origin, limits, start, position))
+            }
         }
         self.advance_tier(slot);
     }
@@ -96,10 +90,7 @@ impl Requests<'_> {
             return;
         }
         let group = &self.replicas.groups[slot];
-        let work = self.requests.logs[slot]
-            .tier
-            .as_mut()
-            .expect("checked above");
+        let work = self.requests.logs[slot].tier.as_mut().expect("checked above");
         work.start = work.start.min(group.end_offset());
         let (old, start) = (group.archived().copied(), group.start().0);
         let topology = &self.cx.topology;
@@ -158,9 +149,7 @@ impl Requests<'_> {
         it: Option<Archived>,
     ) -> Result<Index, TrimOutcome> {
         self.replicas().close_block();
-        let entry = self
-            .replicas()
-            .put_change(slot, Change::Archived(it.map(Arc::new)));
+        let entry = self.replicas().put_change(slot, Change::Archived(it.map(Arc::new)));
         Ok(self.replicas.groups[slot].propose(entry.ok_or(TrimOutcome::Busy)?))
     }
 }

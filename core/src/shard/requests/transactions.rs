@@ -27,26 +27,17 @@ impl Requests<'_> {
         }
         self.replicas().close_block();
         let group = &self.replicas.groups[slot];
-        let (state, end) = (
-            &group.producers().state().transactions,
-            group.tail().next_offset(),
-        );
+        let (state, end) = (&group.producers().state().transactions, group.tail().next_offset());
         let (operation, epoch) = (conditions.operation, header.epoch.0);
         let mut open = state.of(header.producer.0);
-        let mut ticket = Ticket {
-            token: conditions.token,
-            counter: header.sequence.0,
-        };
+        let mut ticket = Ticket { token: conditions.token, counter: header.sequence.0 };
         if operation == Operation::ForceAbort {
             open = open.filter(|it| (it.epoch, it.first_offset) == (epoch, header.sequence.0));
             ticket = state.ticket;
         } else if ticket.counter == 0 {
             return Err(AppendRefusal::of(NotCommittedReason::Malformed));
         } else if ticket < state.ticket {
-            return Err(AppendRefusal::extended(
-                Reason::StaleTicket,
-                state.ticket.token,
-            ));
+            return Err(AppendRefusal::extended(Reason::StaleTicket, state.ticket.token));
         }
         let is_begin = operation == Operation::Begin;
         let step = match open {
@@ -60,11 +51,8 @@ impl Requests<'_> {
                 return Err(AppendRefusal::extended(Reason::TooManyTransactions, 0));
             }
             None if is_begin => {
-                let transaction = OpenTransaction {
-                    producer: header.producer.0,
-                    epoch,
-                    first_offset: end.0,
-                };
+                let transaction =
+                    OpenTransaction { producer: header.producer.0, epoch, first_offset: end.0 };
                 Step::Begin(ticket, transaction)
             }
             _ => Step::Ticket(ticket),
@@ -76,11 +64,7 @@ impl Requests<'_> {
             Step::End(marker) => self.put_marker(slot, marker)?,
             _ => self.put_change(slot, step.into())?,
         };
-        self.requests.logs[slot].acks.push_back(Ack {
-            index,
-            offset: end,
-            ..ack
-        });
+        self.requests.logs[slot].acks.push_back(Ack { index, offset: end, ..ack });
         Ok(())
     }
 

@@ -69,11 +69,7 @@ impl Requests<'_> {
         let outcome = match result {
             Ok(None) => TrimOutcome::Done,
             Ok(Some(index)) => {
-                self.requests.logs[slot].trimming.push(TrimWait {
-                    index,
-                    connection,
-                    request,
-                });
+                self.requests.logs[slot].trimming.push(TrimWait { index, connection, request });
                 return;
             }
             Err(outcome) => outcome,
@@ -111,29 +107,18 @@ impl Requests<'_> {
         match group.archived() {
             _ if before > group.end_offset() => Err(TrimOutcome::BeyondEnd),
             _ if before <= group.start() => Ok(None),
-            Some(&it) => self
-                .put_archived(
-                    slot,
-                    Some(Archived {
-                        start: before.0,
-                        ..it
-                    }),
-                )
-                .map(Some),
+            Some(&it) => {
+                self.put_archived(slot, Some(Archived { start: before.0, ..it })).map(Some)
+            }
             None => self.put_trim(slot, before).map(Some),
         }
     }
 
     pub(super) fn put_trim(&mut self, slot: Slot, before: Offset) -> Result<Index, TrimOutcome> {
         self.replicas().close_block();
-        self.replicas()
-            .open_block(slot, BlockKind::Trim, TRIM_SIZE)
-            .ok_or(TrimOutcome::Busy)?;
+        self.replicas().open_block(slot, BlockKind::Trim, TRIM_SIZE).ok_or(TrimOutcome::Busy)?;
         let (header, payload) = trim_append(before);
-        let pushed = self
-            .replicas
-            .journal
-            .push_opaque(&header, [&payload[..]].into_iter());
+        let pushed = self.replicas.journal.push_opaque(&header, [&payload[..]].into_iter());
         assert!(pushed.is_ok(), "an append of our own is well-formed");
         self.replicas().close_block();
         let group = &mut self.replicas.groups[slot];
@@ -145,10 +130,8 @@ impl Requests<'_> {
     /// Answers the trims that are committed.
     pub(super) fn settle_trims(&mut self, slot: Slot, index: Index) {
         let is_done = |wait: &mut TrimWait| wait.index <= index;
-        let done: Vec<TrimWait> = self.requests.logs[slot]
-            .trimming
-            .extract_if(.., is_done)
-            .collect();
+        let done: Vec<TrimWait> =
+            self.requests.logs[slot].trimming.extract_if(.., is_done).collect();
         for wait in done {
             let (connection, request) = (wait.connection, wait.request);
             let done = TrimOutcome::Done;
@@ -208,17 +191,10 @@ impl Requests<'_> {
         }
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
-            let own = self
-                .cx
-                .config
-                .retention
-                .get(&group.id())
-                .filter(|_| group.id() != CATALOG);
+            let own = self.cx.config.retention.get(&group.id()).filter(|_| group.id() != CATALOG);
             let (log, tiering) = (group.log(), group.log().tiering);
-            let total = log
-                .retention
-                .or(own.copied())
-                .filter(|_| log.restoring.is_none() && may_delete);
+            let total =
+                log.retention.or(own.copied()).filter(|_| log.restoring.is_none() && may_delete);
             let start = total.map_or(Offset(0), |it| self.retained_from(slot, it, false));
             if tiering.has_been_on() {
                 let local_start = tiering.local().map(|it| self.retained_from(slot, it, true));
@@ -245,10 +221,7 @@ impl Requests<'_> {
         // Those of a local limit stay after tiering is turned off.
         let has_small_segments = self.cx.shape.small_segment_size(group.log()).is_some()
             || group.log().tiering.has_been_on();
-        let mut by_segment = Retention {
-            seconds: None,
-            ..limits
-        };
+        let mut by_segment = Retention { seconds: None, ..limits };
         let exact = by_segment.bytes.take_if(|_| has_small_segments);
         let kept = group.segments().kept_from(&by_segment, self.cx.date);
         let mut kept = kept.max(exact.and_then(|bytes| kept_closely(group, bytes)));
@@ -257,19 +230,12 @@ impl Requests<'_> {
         }
         if let Some(seconds) = limits.seconds {
             let end = group.end_offset();
-            let by_age = Retention {
-                bytes: None,
-                ..limits
-            };
-            let dated = group
-                .segments()
-                .kept_from(&by_age, self.cx.date.min(self.cx.agreed_date));
+            let by_age = Retention { bytes: None, ..limits };
+            let dated = group.segments().kept_from(&by_age, self.cx.date.min(self.cx.agreed_date));
             let is_own_limit = !is_local && group.log().retention.is_none();
             let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
             let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
-                millis
-                    .saturating_mul(1_000_000)
-                    .max(age.0 / GRANULE_COUNT_MAX)
+                millis.saturating_mul(1_000_000).max(age.0 / GRANULE_COUNT_MAX)
             });
             let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
             let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
@@ -304,30 +270,16 @@ impl Requests<'_> {
         let (group, votes) = (&self.replicas.groups[slot], &mut self.requests.votes);
         let (raft, me) = (group.raft(), self.cx.config.me);
         if !raft.is_leader() {
-            let start = if is_local {
-                group.trims().start()
-            } else {
-                group.start()
-            };
+            let start = if is_local { group.trims().start() } else { group.start() };
             let leader = raft.leader().filter(|_| own > start)?;
-            votes.add_own(
-                leader,
-                Aged {
-                    end: own.0,
-                    seconds,
-                    group: group.id().0,
-                },
-            );
+            votes.add_own(leader, Aged { end: own.0, seconds, group: group.id().0 });
             return None;
         }
         let vote = |node| match node == me || bugs::is_on(Bug::OneClockExpiresRecords) {
             true => Some(own),
             false => votes.of(node, group.id(), seconds),
         };
-        let end = self
-            .cx
-            .clocks
-            .reached(self.cx.now, raft.membership(), vote)?;
+        let end = self.cx.clocks.reached(self.cx.now, raft.membership(), vote)?;
         Some(end.min(group.end_offset()))
     }
 }

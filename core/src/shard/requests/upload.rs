@@ -219,14 +219,7 @@ impl Requests<'_> {
         let upload = upload.expect("checked above");
         upload.received.add(header.payload_size, header.payload_sum);
         (upload.last, upload.waiting) = (last, Some(ack));
-        self.delay(
-            slot,
-            Ack {
-                size: header.payload_size,
-                ..ack
-            },
-            None,
-        );
+        self.delay(slot, Ack { size: header.payload_size, ..ack }, None);
         self.continue_upload(slot);
         Ok(())
     }
@@ -243,10 +236,7 @@ impl Requests<'_> {
         if self.replicas.journal.pressure().size_free == 0
             || self.storage().is_backed_up(slot)
             || self.must_spare_journal(slot, header.payload_size)
-            || (self
-                .replicas()
-                .open_block(slot, BlockKind::Configuration, size))
-            .is_none()
+            || (self.replicas().open_block(slot, BlockKind::Configuration, size)).is_none()
         {
             self.requests.refused_full_count += 1;
             return Err(self.journal_full());

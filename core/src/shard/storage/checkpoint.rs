@@ -138,10 +138,7 @@ impl Storage<'_> {
         while let Some(slot) = self.replicas.groups.next_awake(&mut cursor) {
             let group = &mut self.replicas.groups[slot];
             if let Some(below) = group.take_removal(durable) {
-                self.cx.effects.push(Effect::SegmentRemove {
-                    group: group.id(),
-                    below,
-                });
+                self.cx.effects.push(Effect::SegmentRemove { group: group.id(), below });
             }
         }
     }
@@ -150,9 +147,7 @@ impl Storage<'_> {
 /// Writes a checkpoint with as many producers as the journal allows.
 pub(super) fn put_bounded(journal: &mut Journal, checkpoint: &mut Checkpoint) -> Option<Lsn> {
     if checkpoint.producers.is_extended() {
-        checkpoint
-            .producers
-            .keep_newest(journal.producer_allowance(checkpoint.group));
+        checkpoint.producers.keep_newest(journal.producer_allowance(checkpoint.group));
     }
     journal.put_checkpoint(checkpoint)
 }

@@ -112,24 +112,17 @@ impl Heads {
         let mut next = checkpoint.base();
         for (number, header) in numbers.zip(found).rev() {
             // A segment's size is in the next header, which may be lost.
-            let is_end_known = headers
-                .front()
-                .is_none_or(|following: &SegmentHeader| following.previous_size > 0);
+            let is_end_known =
+                headers.front().is_none_or(|following: &SegmentHeader| following.previous_size > 0);
             if !is_end_known && lost.iter().all(|lost| lost.number != number) {
-                lost.push(LostHead {
-                    number,
-                    other: None,
-                });
+                lost.push(LostHead { number, other: None });
             }
             let header = header.unwrap_or_else(|| reader.synthesize(number, &next, 0));
             next = Base::of_segment(&header);
             headers.push_front(header);
         }
         lost.sort_unstable();
-        Ok(Self {
-            headers: headers.into(),
-            lost,
-        })
+        Ok(Self { headers: headers.into(), lost })
     }
 }
 
@@ -157,11 +150,7 @@ impl HeadReader<'_, '_> {
                 Err(_) => bytes.put_bytes(0, size),
             }
         }
-        if has_any {
-            bytes.freeze()
-        } else {
-            Bytes::new()
-        }
+        if has_any { bytes.freeze() } else { Bytes::new() }
     }
 
     fn header(&mut self, number: u32) -> Result<FirstSector, HeadForeign> {

@@ -80,10 +80,7 @@ impl DurableMarker {
             return None;
         }
         let mut record = journal.persist_record();
-        assert!(
-            record.durable_through == self.durable,
-            "the marker missed a durable LSN"
-        );
+        assert!(record.durable_through == self.durable, "the marker missed a durable LSN");
         if bugs::is_on(Bug::DurableMarkerAhead) {
             record.durable_through.0 += SECTOR_SIZE as u64;
         }

@@ -114,8 +114,7 @@ impl StorageState {
     }
 
     pub(super) fn resize(&mut self, shape: &Shape) {
-        self.segment_memory
-            .raise_count(shape.segment_memory_count());
+        self.segment_memory.raise_count(shape.segment_memory_count());
     }
 
     pub(super) fn event_count(&self) -> usize {
@@ -144,11 +143,7 @@ impl StorageState {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        earliest([
-            self.queue.deadline(),
-            self.marker.deadline(),
-            self.sharing.review_at,
-        ])
+        earliest([self.queue.deadline(), self.marker.deadline(), self.sharing.review_at])
     }
 
     #[cfg(feature = "sim")]

@@ -26,18 +26,13 @@ impl Storage<'_> {
         }
         let lowest = self.lowest_needed();
         self.replicas.journal.release_below(lowest);
-        self.reader
-            .read_back
-            .release_below(lowest, &self.cx.shape.ring);
+        self.reader.read_back.release_below(lowest, &self.cx.shape.ring);
         self.relocate_blocks(lowest, repairs);
     }
 
     /// The oldest required LSN, or the start of its file.
     fn lowest_needed(&mut self) -> Lsn {
-        let (ring, durable) = (
-            *self.replicas.journal.ring(),
-            self.replicas.journal.durable(),
-        );
+        let (ring, durable) = (*self.replicas.journal.ring(), self.replicas.journal.durable());
         let mut lowest = self.replicas.deletion_floor().unwrap_or(durable);
         if let Some(round) = &self.storage.sharing.round {
             lowest = lowest.min(ring.start_of(round.file));
@@ -52,9 +47,7 @@ impl Storage<'_> {
             let needed = group.oldest_required(covered, durable);
             if ring.file_of(needed) <= self.storage.reclaim.file {
                 self.storage.reclaim.slot = Some(slot);
-                return needed
-                    .min(lowest)
-                    .min(ring.start_of(self.storage.reclaim.file));
+                return needed.min(lowest).min(ring.start_of(self.storage.reclaim.file));
             }
             lowest = lowest.min(needed);
         }

@@ -93,10 +93,7 @@ impl Storage<'_> {
     /// Empties the file that holds `lowest`, the oldest required LSN, if space is short.
     pub(super) fn relocate_blocks(&mut self, lowest: Lsn, repairs: &impl RepairStatus) {
         let now = self.cx.now;
-        assert!(
-            self.replicas.open_slot().is_none(),
-            "the open block is finished first"
-        );
+        assert!(self.replicas.open_slot().is_none(), "the open block is finished first");
         self.storage.relocation.put_size = 0;
         let ring = *self.replicas.journal.ring();
         let (file, strain) = (ring.file_of(lowest), self.replicas.journal.strain());
@@ -230,12 +227,7 @@ impl Storage<'_> {
             return Some(self.replicas.journal.durable());
         }
         let place = self.replicas.journal.carry_block(block)?;
-        self.storage.relocation.moved.push_back(Moved {
-            slot,
-            index,
-            sum,
-            place,
-        });
+        self.storage.relocation.moved.push_back(Moved { slot, index, sum, place });
         Some(place.lsn)
     }
 

@@ -59,12 +59,7 @@ impl Storage<'_> {
         if sharing.share.is_none_or(|it| 100 * size < it * file_size) {
             return self.end_wait(file);
         }
-        sharing.round = Some(Round {
-            file,
-            unplanned,
-            members: Vec::new(),
-            write: None,
-        });
+        sharing.round = Some(Round { file, unplanned, members: Vec::new(), write: None });
     }
 
     /// The bytes of a log's span, if the log can have one now.
@@ -72,8 +67,7 @@ impl Storage<'_> {
         let last = self.replicas.groups[slot].segments().last();
         let is_frozen = last.is_some_and(|last| repairs.is_frozen(slot, last.header.segment));
         let is_idle = matches!(self.storage.writers[slot].stage, Stage::Idle);
-        self.wait_limit(slot, repairs)
-            .filter(|_| is_idle && !is_frozen)?;
+        self.wait_limit(slot, repairs).filter(|_| is_idle && !is_frozen)?;
         Some(self.map_file(slot, file)?.0.size())
     }
 
@@ -135,11 +129,7 @@ impl Storage<'_> {
             }
             let write = *round.write.insert(self.storage.next_write_id());
             let slot = self.cx.shape.ring.slot_of(round.file);
-            self.cx.ask(Request::Share(Share {
-                write,
-                ring_position: slot,
-                spans,
-            }));
+            self.cx.ask(Request::Share(Share { write, ring_position: slot, spans }));
             if bugs::is_on(Bug::CheckpointBeforeTableSync) {
                 self.end_spans(&round.members, true);
             }
@@ -162,13 +152,7 @@ impl Storage<'_> {
             map: Arc::new(map.moved_to(position)),
         };
         segment.size = span.range().end;
-        let plan = Plan {
-            file: segment,
-            growing,
-            through,
-            corrupt_at: None,
-            span: Some(span),
-        };
+        let plan = Plan { file: segment, growing, through, corrupt_at: None, span: Some(span) };
         if head.is_empty() {
             self.storage.writers[slot].stage = Stage::Sharing(plan);
         } else {

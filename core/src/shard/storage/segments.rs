@@ -71,10 +71,7 @@ impl Storage<'_> {
             && self.replicas.groups.len() >= PACK_LOG_COUNT_MIN
             && is_cache_short(self.replicas, shape);
         let group = &mut self.replicas.groups[slot];
-        let (writer, relocation) = (
-            &mut self.storage.writers[slot],
-            &mut self.storage.relocation,
-        );
+        let (writer, relocation) = (&mut self.storage.writers[slot], &mut self.storage.relocation);
         relocation.release(std::mem::take(&mut writer.relocated_size));
         writer.waits_below = 0;
         let waiting = group.unsegmented_size();
@@ -135,11 +132,8 @@ impl Storage<'_> {
             self.storage.writers[slot].stage = Stage::Idle;
             return false;
         }
-        self.storage.writers[slot].stage = Stage::Batching(Batch {
-            size_max,
-            through,
-            ..Batch::default()
-        });
+        self.storage.writers[slot].stage =
+            Stage::Batching(Batch { size_max, through, ..Batch::default() });
         self.extend_batch(slot, repairs);
         true
     }
@@ -170,10 +164,7 @@ impl Storage<'_> {
             let Stage::Batching(batch) = &self.storage.writers[slot].stage else {
                 panic!("no batch is open")
             };
-            let (next, size_max) = (
-                Want::Index(batch.through.next()),
-                batch.size_max - batch.size,
-            );
+            let (next, size_max) = (Want::Index(batch.through.next()), batch.size_max - batch.size);
             let job = Job::new(&self.cx.shape, next, last, size_max);
             let result = self.reader().read_blocks(slot, Purpose::Batch, job);
             if !result.is_some_and(|it| self.add_to_batch(slot, it, last, repairs)) {
@@ -226,10 +217,7 @@ impl Storage<'_> {
             (ReadResult::Found(Found { last, slices, .. }), _) => (last, slices),
             (_, Some((index, size))) => {
                 batch.lost.get_or_insert(index);
-                (
-                    index,
-                    InlineVec::from_iter([Bytes::from(vec![FILLER; size as usize])]),
-                )
+                (index, InlineVec::from_iter([Bytes::from(vec![FILLER; size as usize])]))
             }
             // A committed block is corrupt. Its journal file is kept, and the write retried.
             _ => {
@@ -255,9 +243,7 @@ impl Storage<'_> {
     /// Appends the batch to the active segment, or seals that and starts a new one.
     fn place_batch(&mut self, slot: Slot) {
         let stage = std::mem::replace(&mut self.storage.writers[slot].stage, Stage::Idle);
-        let Stage::Batching(batch) = stage else {
-            panic!("no batch is open")
-        };
+        let Stage::Batching(batch) = stage else { panic!("no batch is open") };
         let last = self.replicas.groups[slot].segments().last().copied();
         if last.is_some() && !self.fits_active_segment(slot, batch.size as u64) {
             self.seal_segment(slot, Content::Batch(batch));
@@ -286,10 +272,7 @@ impl Storage<'_> {
         let last = last.expect("the tail starts here or earlier");
         let growing = map.growing();
         let footer = growing.footer(file.header, last, file.size, self.cx.date);
-        self.storage
-            .segment_memory
-            .current()
-            .put_slice(&footer.encode());
+        self.storage.segment_memory.current().put_slice(&footer.encode());
         let buffer = self.storage.segment_memory.cut();
         let footer = self.new_write(slot, file.header.segment, file.size, buffer);
         let next = Some(next);
@@ -300,11 +283,7 @@ impl Storage<'_> {
     /// Writes a batch at the end of `grows`, or into a new segment.
     fn plan_segment(&mut self, slot: Slot, batch: Batch, grows: Option<SegmentFile>) {
         let size = batch.size + SEGMENT_HEAD_SIZE_MAX;
-        if !self
-            .storage
-            .segment_memory
-            .make_room(size.next_multiple_of(SECTOR_SIZE))
-        {
+        if !self.storage.segment_memory.make_room(size.next_multiple_of(SECTOR_SIZE)) {
             // Earlier writes hold the buffers. The batch is collected again later.
             return;
         }
@@ -316,22 +295,14 @@ impl Storage<'_> {
         file.size += size as u64;
         // A head with thousands of producers does not fit in the shared buffers.
         let mut oversized = (head.len() > SEGMENT_HEAD_SIZE_MAX).then(|| Arenas::new(size, 1));
-        let memory = oversized
-            .as_mut()
-            .unwrap_or(&mut self.storage.segment_memory);
+        let memory = oversized.as_mut().unwrap_or(&mut self.storage.segment_memory);
         assert!(memory.make_room(size), "checked above");
         let buffer = memory.current();
         buffer.put_slice(&head);
         batch.slices.iter().for_each(|it| buffer.put_slice(it));
         buffer.resize(size, 0);
         let buffer = memory.cut();
-        let plan = Plan {
-            file,
-            growing,
-            through,
-            corrupt_at,
-            span: None,
-        };
+        let plan = Plan { file, growing, through, corrupt_at, span: None };
         self.start_write(slot, at, buffer, plan);
     }
 
@@ -347,11 +318,7 @@ impl Storage<'_> {
             return (file, growing.clone(), Vec::new());
         }
         let (header, state) = self.segment_head(slot);
-        let file = SegmentFile {
-            header,
-            size: 0,
-            layout: 0,
-        };
+        let file = SegmentFile { header, size: 0, layout: 0 };
         let head = [&header.encode()[..], &state].concat().repeat(2);
         (file, FooterBuilder::new(head.len() as u64), head)
     }
@@ -422,13 +389,7 @@ impl Storage<'_> {
     fn new_write(&mut self, slot: Slot, number: u32, place: u64, buffer: BytesMut) -> PendingWrite {
         let id = self.storage.next_write_id();
         self.storage.queue.note_write(id, slot);
-        PendingWrite {
-            id,
-            number,
-            position: place,
-            buffer: buffer.freeze(),
-            retry_at: None,
-        }
+        PendingWrite { id, number, position: place, buffer: buffer.freeze(), retry_at: None }
     }
 
     fn write_segment(&mut self, slot: Slot) {

@@ -135,10 +135,7 @@ impl Storage<'_> {
             }
             begun_count += 1;
             queue.queued.pop_first();
-            queue.size -= queue
-                .begun
-                .insert(slot, (oldest, size))
-                .map_or(0, |it| it.1);
+            queue.size -= queue.begun.insert(slot, (oldest, size)).map_or(0, |it| it.1);
             queue.reading_count += 1;
             let group = &self.replicas.groups[slot];
             let size_max = Pace::write_size(rate)

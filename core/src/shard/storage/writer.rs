@@ -115,10 +115,7 @@ impl Writer {
     /// then: after a crash, the previous checkpoint needs its blocks at their old positions.
     pub(crate) fn is_writing_segment(&self, group: &Group, number: u32, covered: Index) -> bool {
         let stage = &self.stage;
-        let is_idle = matches!(
-            stage,
-            Stage::Idle | Stage::Queued | Stage::Checkpointing { .. }
-        );
+        let is_idle = matches!(stage, Stage::Idle | Stage::Queued | Stage::Checkpointing { .. });
         let is_busy = !is_idle || group.segmented() > covered;
         let last = group.segments().last();
         is_busy && last.is_some_and(|last| last.header.segment == number)
@@ -134,10 +131,8 @@ impl Writer {
             size => size,
         };
         let is_small = group.unsegmented_size() < size_max && !self.is_roll_due;
-        let must_evict = evict_below > Lsn(0)
-            && self
-                .evictable_from(group)
-                .is_some_and(|lsn| lsn < evict_below);
+        let must_evict =
+            evict_below > Lsn(0) && self.evictable_from(group).is_some_and(|lsn| lsn < evict_below);
         match &self.stage {
             Stage::Queued | Stage::Sharing(_) => true,
             Stage::Writing { write, .. } => write.retry_at.is_none(),

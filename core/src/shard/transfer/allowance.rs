@@ -144,10 +144,7 @@ mod tests {
         allowance.spend(8 << 20, false);
         assert_eq!(allowance.due(), INTERVAL);
         allowance.advance(INTERVAL, None, limit);
-        assert_eq!(
-            (allowance.due(), allowance.moves_due()),
-            (INTERVAL, Some(MS(1_000)))
-        );
+        assert_eq!((allowance.due(), allowance.moves_due()), (INTERVAL, Some(MS(1_000))));
         allowance.advance(INTERVAL, None, None);
         assert_eq!(allowance.moves_due(), None);
     }

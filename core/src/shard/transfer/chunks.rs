@@ -131,8 +131,7 @@ impl Chunks {
     fn credit_growth(&mut self, chunk: &Chunk, group: &Group) {
         let size = group.tail().total_size();
         if let Some(before) = self.credited.insert((chunk.slot(), chunk.peer()), size) {
-            self.allowance
-                .earn(size.saturating_sub(before), chunk.is_move());
+            self.allowance.earn(size.saturating_sub(before), chunk.is_move());
         }
     }
 
@@ -144,8 +143,7 @@ impl Chunks {
     }
 
     pub(super) fn on_fragment_report(&mut self, peer: NodeId) {
-        self.reconnected
-            .retain(|(reconnected, _)| *reconnected != peer);
+        self.reconnected.retain(|(reconnected, _)| *reconnected != peer);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -185,10 +183,7 @@ impl Chunks {
     fn is_free(&self, chunk: &Chunk) -> bool {
         match chunk {
             _ if chunk.is_move() && self.allowance.moves_due().is_some() => false,
-            Chunk::Peer {
-                is_short: false, ..
-            }
-            | Chunk::Query { .. }
+            Chunk::Peer { is_short: false, .. } | Chunk::Query { .. }
                 if chunk.peer().is_some_and(|it| self.paused.contains_key(&it)) =>
             {
                 false
@@ -221,19 +216,8 @@ impl Transfer<'_> {
             .retain(|sent| !is_same((sent.slot, sent.peer)) || sent.last < next);
         let members = self.replicas.groups[slot].raft().configuration();
         let is_move = !members.is_voter(peer);
-        let is_short = !is_busy(
-            &self.replicas.groups[slot],
-            Index(next.0 - 1),
-            0,
-            &self.cx.shape,
-        );
-        let chunk = Chunk::Peer {
-            slot,
-            peer,
-            next,
-            is_move,
-            is_short,
-        };
+        let is_short = !is_busy(&self.replicas.groups[slot], Index(next.0 - 1), 0, &self.cx.shape);
+        let chunk = Chunk::Peer { slot, peer, next, is_move, is_short };
         match is_short {
             true => self.transfer.chunks.waiting.push_front(chunk),
             false => self.transfer.chunks.waiting.push_back(chunk),
@@ -261,11 +245,7 @@ impl Transfer<'_> {
         chunks.has_sent = true;
         if let Some(peer) = chunk.peer() {
             let (size, now) = (size as u64, self.cx.now);
-            chunks.paused.entry(peer).or_insert(Pause {
-                size,
-                since: now,
-                until: now,
-            });
+            chunks.paused.entry(peer).or_insert(Pause { size, since: now, until: now });
         }
     }
 
@@ -277,9 +257,7 @@ impl Transfer<'_> {
             pace.on_work();
         }
         let move_rate = topology.move_rate_limit.map(share);
-        chunks
-            .allowance
-            .advance(self.cx.now, pace.limit(), move_rate);
+        chunks.allowance.advance(self.cx.now, pace.limit(), move_rate);
         if std::mem::replace(&mut chunks.interval_end, pace.interval_end()) == pace.interval_end() {
             return;
         }
@@ -334,13 +312,9 @@ impl Transfer<'_> {
         let allowance = &self.transfer.chunks.allowance;
         let size_max = allowance.chunk_size(chunk.is_move(), self.cx.shape.catch_up_size);
         let (slot, first, last, purpose) = match chunk {
-            Chunk::Peer {
-                slot, peer, next, ..
-            } => {
+            Chunk::Peer { slot, peer, next, .. } => {
                 let raft = self.replicas.groups[slot].raft();
-                let is_wanted = raft
-                    .progress(peer)
-                    .is_some_and(|peer| peer.is_catching_up());
+                let is_wanted = raft.progress(peer).is_some_and(|peer| peer.is_catching_up());
                 if !is_wanted {
                     return;
                 }
@@ -371,10 +345,7 @@ impl Transfer<'_> {
         match result {
             ReadResult::Found(found) => {
                 let size = size as u64;
-                let last = BlockId {
-                    index: found.last,
-                    term: found.last_term(),
-                };
+                let last = BlockId { index: found.last, term: found.last_term() };
                 self.send_blocks(slot, peer, Lane::Bulk, found);
                 self.transfer.chunks.sent.push(Sent {
                     slot,
@@ -388,8 +359,7 @@ impl Transfer<'_> {
                 });
             }
             ReadResult::Absent | ReadResult::Corrupt(_) => {
-                self.replicas()
-                    .notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
+                self.replicas().notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
             }
         }
     }
@@ -403,13 +373,7 @@ mod tests {
     const PEER: NodeId = NodeId(2);
 
     fn wanted(peer: NodeId) -> Chunk {
-        Chunk::Peer {
-            slot: Slot::at(0),
-            peer,
-            next: Index(1),
-            is_move: false,
-            is_short: false,
-        }
+        Chunk::Peer { slot: Slot::at(0), peer, next: Index(1), is_move: false, is_short: false }
     }
 
     #[test]

@@ -111,9 +111,8 @@ impl Transfer<'_> {
     pub(crate) fn fetch(&mut self, slot: Slot, requester: Requester, range: BlockRange) {
         assert!(range.first <= range.last && range.last > Index(0));
         // Varies the first peer to spread the load.
-        let mut candidates: Vec<NodeId> = self.replicas.groups[slot]
-            .sources(self.cx.config.me)
-            .collect();
+        let mut candidates: Vec<NodeId> =
+            self.replicas.groups[slot].sources(self.cx.config.me).collect();
         let turn = range.first.0 as usize % candidates.len().max(1);
         candidates.rotate_left(turn);
         self.transfer.fetches.waiting.push_back(BlockFetch {
@@ -136,14 +135,8 @@ impl Transfer<'_> {
 
     /// Drops a group's fetches without an event.
     pub(super) fn cancel_fetches(&mut self, slot: Slot) {
-        self.transfer
-            .fetches
-            .list
-            .retain(|fetch| fetch.slot != slot);
-        self.transfer
-            .fetches
-            .waiting
-            .retain(|fetch| fetch.slot != slot);
+        self.transfer.fetches.list.retain(|fetch| fetch.slot != slot);
+        self.transfer.fetches.waiting.retain(|fetch| fetch.slot != slot);
         self.start_fetches();
     }
 
@@ -178,17 +171,11 @@ impl Transfer<'_> {
     fn finish_fetch(&mut self, fetch: BlockFetch) {
         let fetched = Fetched {
             range: fetch.range,
-            blocks: if fetch.blocks.is_empty() {
-                fetch.part
-            } else {
-                fetch.blocks
-            },
+            blocks: if fetch.blocks.is_empty() { fetch.part } else { fetch.blocks },
             failures: fetch.failures,
             heads: fetch.heads,
         };
-        self.transfer
-            .events
-            .push_back((fetch.slot, fetch.requester, fetched));
+        self.transfer.events.push_back((fetch.slot, fetch.requester, fetched));
         self.start_fetches();
     }
 
@@ -239,12 +226,8 @@ impl Transfer<'_> {
     }
 
     pub(crate) fn expire_fetches(&mut self) {
-        let over: Vec<BlockFetch> = self
-            .transfer
-            .fetches
-            .list
-            .extract_if(.., |fetch| fetch.due <= self.cx.now)
-            .collect();
+        let over: Vec<BlockFetch> =
+            self.transfer.fetches.list.extract_if(.., |fetch| fetch.due <= self.cx.now).collect();
         for mut fetch in over {
             self.transfer.fetches.timeout.on_expired(fetch.number);
             fetch.failures.push((fetch.to, FetchFailure::Silent));

@@ -49,12 +49,7 @@ pub(crate) struct Incoming<'a> {
 
 impl<'a> Incoming<'a> {
     pub(crate) fn whole(count: u32, skip: u32, frame: &Frame<'a>) -> Self {
-        Self {
-            count,
-            skip,
-            payload: frame.payload(),
-            is_cut: false,
-        }
+        Self { count, skip, payload: frame.payload(), is_cut: false }
     }
 
     /// The blocks of a complete frame that spans receive buffers, if their headers are well-formed
@@ -70,19 +65,12 @@ impl<'a> Incoming<'a> {
         }
         let blocks = ScatteredBlock::split(self.payload, group, previous, self.count)?;
         let own = blocks.iter().map(|block| block.header.term);
-        let is_plausible = [terms.0]
-            .into_iter()
-            .chain(own)
-            .chain([terms.1])
-            .is_sorted();
+        let is_plausible = [terms.0].into_iter().chain(own).chain([terms.1]).is_sorted();
         is_plausible.then_some(blocks)
     }
 
     pub(crate) fn cut(count: u32, skip: u32, frame: &Frame<'a>) -> Self {
-        Self {
-            is_cut: true,
-            ..Self::whole(count, skip, frame)
-        }
+        Self { is_cut: true, ..Self::whole(count, skip, frame) }
     }
 }
 
@@ -125,8 +113,7 @@ impl Fragments {
     }
 
     pub(crate) fn forget(&mut self, group: GroupId, index: Index) {
-        self.own
-            .retain(|own| (own.header.group, own.header.index) != (group, index));
+        self.own.retain(|own| (own.header.group, own.header.index) != (group, index));
     }
 
     /// Prepends the omitted bytes, and returns the complete blocks with their count. Keeps the rest
@@ -167,17 +154,13 @@ impl Fragments {
     /// Replaces a peer's report.
     pub(crate) fn on_report(&mut self, from: NodeId, fragments: &[ArchivedFragment]) {
         self.reported.retain(|(peer, _)| *peer != from);
-        let fragments = fragments
-            .iter()
-            .take(FRAGMENT_COUNT_MAX)
-            .map(|fragment| Fragment {
-                index: fragment.index.to_native(),
-                group: fragment.group.to_native(),
-                size: fragment.size.to_native(),
-                sum: fragment.sum.to_native(),
-            });
-        self.reported
-            .extend(fragments.map(|fragment| (from, fragment)));
+        let fragments = fragments.iter().take(FRAGMENT_COUNT_MAX).map(|fragment| Fragment {
+            index: fragment.index.to_native(),
+            group: fragment.group.to_native(),
+            size: fragment.size.to_native(),
+            sum: fragment.sum.to_native(),
+        });
+        self.reported.extend(fragments.map(|fragment| (from, fragment)));
     }
 
     /// Omits what a peer has of the first block, and returns the byte count. A report is used once.

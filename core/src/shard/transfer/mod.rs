@@ -77,10 +77,7 @@ impl TransferState {
     #[cfg(feature = "sim")]
     pub(super) fn assert_invariants(&self) {
         let is_full = self.fetches.list.len() >= crate::limits::ASK_COUNT_MAX;
-        assert!(
-            is_full || self.fetches.waiting.is_empty(),
-            "a fetch that could start is queued"
-        );
+        assert!(is_full || self.fetches.waiting.is_empty(), "a fetch that could start is queued");
     }
 }
 

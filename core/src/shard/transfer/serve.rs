@@ -25,10 +25,7 @@ impl Transfer<'_> {
             first: Index(body.first.to_native()),
             last: Index(body.last.to_native()),
             sum: body.sum.to_native(),
-            fragment: (
-                body.fragment_size.to_native(),
-                body.fragment_sum.to_native(),
-            ),
+            fragment: (body.fragment_size.to_native(), body.fragment_sum.to_native()),
         };
         if request.last < request.first || request.last == Index(0) {
             self.cx.peer_fault_count += 1;

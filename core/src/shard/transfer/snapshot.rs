@@ -62,8 +62,7 @@ impl Transfer<'_> {
             return;
         }
         let (purpose, size) = (RawPurpose::Head(head), header.state.head_size as usize);
-        self.reader()
-            .read_raw(slot, purpose, header.segment, 0, size);
+        self.reader().read_raw(slot, purpose, header.segment, 0, size);
     }
 
     pub(crate) fn on_head_loaded(&mut self, slot: Slot, head: HeadLoad, bytes: &Bytes) {
@@ -101,8 +100,7 @@ impl Transfer<'_> {
         }
         let Some((base, copy)) = copy else {
             // Raft retries after a delay.
-            self.replicas()
-                .notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
+            self.replicas().notify_raft(slot, |raft, _| raft.catch_up_failed(peer));
             return;
         };
         let body = Restore {
@@ -110,10 +108,7 @@ impl Transfer<'_> {
             start: group.trims().start().0,
             group: group.id().0,
         };
-        let frame = self
-            .cx
-            .encoder
-            .frame_with_blocks(&body, InlineVec::from_iter([copy]));
+        let frame = self.cx.encoder.frame_with_blocks(&body, InlineVec::from_iter([copy]));
         self.cx.send(peer, Lane::Bulk, frame);
         self.replicas().notify_raft(slot, |raft, _| {
             raft.restore_sent(now, peer, base);
@@ -166,10 +161,8 @@ impl Transfer<'_> {
         }
         let group = &self.replicas.groups[slot];
         let start = Offset(body.start.to_native()).max(group.trims().start());
-        let checkpoint = Checkpoint {
-            restores: true,
-            ..group.checkpoint_at(base, state.producers, start)
-        };
+        let checkpoint =
+            Checkpoint { restores: true, ..group.checkpoint_at(base, state.producers, start) };
         // If the journal is full, the leader retries.
         if let Some(lsn) = self.storage().install_snapshot(slot, checkpoint) {
             let group = &self.replicas.groups[slot];

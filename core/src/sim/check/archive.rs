@@ -17,10 +17,7 @@ pub(crate) fn checked(bytes: &Bytes) -> Block<'_> {
 pub(crate) fn check_expiry(blocks: &[Bytes], start: u64, limit: u64) {
     let is_kept = |it: &&Bytes| checked(it).header().next_offset().0 > start;
     let size: usize = blocks.iter().filter(is_kept).map(Bytes::len).sum();
-    assert!(
-        (1..=size as u64).contains(&limit),
-        "archived records expire within the size limit"
-    );
+    assert!((1..=size as u64).contains(&limit), "archived records expire within the size limit");
 }
 
 /// Consecutive blocks of records.
@@ -54,13 +51,8 @@ impl Backup {
 
     /// Asserts that a block of the restored log has the backup's records, and trims none after its start.
     fn check(&self, block: &Block<'_>, trim: Option<u64>) {
-        assert!(
-            trim.is_none_or(|it| it <= self.start()),
-            "a restore trims records of its backup"
-        );
-        let records = block
-            .appends()
-            .filter(|_| block.header().kind == BlockKind::Records);
+        assert!(trim.is_none_or(|it| it <= self.start()), "a restore trims records of its backup");
+        let records = block.appends().filter(|_| block.header().kind == BlockKind::Records);
         // Lower offsets are only filled.
         for append in records.filter(|it| it.first_offset.0 >= self.first()) {
             let mut all = self.0.iter().flat_map(|it| checked(it).appends());
@@ -84,17 +76,12 @@ pub(crate) struct KeptBlocks {
 
 impl KeptBlocks {
     pub(crate) fn new(backup: Option<Backup>) -> Self {
-        Self {
-            backup,
-            ..Self::default()
-        }
+        Self { backup, ..Self::default() }
     }
 
     pub(crate) fn on_written(&mut self, block: &Block<'_>) {
         let key = (block.header().index, block.header().sum);
-        (self.uncommitted)
-            .entry(key)
-            .or_insert_with(|| Bytes::copy_from_slice(block.bytes()));
+        (self.uncommitted).entry(key).or_insert_with(|| Bytes::copy_from_slice(block.bytes()));
     }
 
     /// Returns the state of the log's objects, if the block changes that.

@@ -26,13 +26,8 @@ pub(crate) const LOG: GroupId = GroupId(1);
 /// Asserts that `act` panics with a message that starts with `message`.
 pub(crate) fn assert_violates(message: &str, act: impl FnOnce()) {
     let violation = caught(act).err().map(|violation| violation.invariant);
-    let is_found = violation
-        .as_ref()
-        .is_some_and(|violation| violation.starts_with(message));
-    assert!(
-        is_found,
-        "expected violation {message:?}, found {violation:?}"
-    );
+    let is_found = violation.as_ref().is_some_and(|violation| violation.starts_with(message));
+    assert!(is_found, "expected violation {message:?}, found {violation:?}");
 }
 
 /// Options for a fault-free run of three nodes and one trimmable log, with full checks after every step.
@@ -46,17 +41,11 @@ pub(crate) fn swarm() -> Swarm {
 
 /// A term and vote. A `vote` of 0 means none.
 pub(crate) fn hard(term: u64, vote: u64) -> HardState {
-    HardState {
-        term: Term(term),
-        vote: (vote > 0).then_some(NodeId(vote)),
-    }
+    HardState { term: Term(term), vote: (vote > 0).then_some(NodeId(vote)) }
 }
 
 fn entry(tail: &Tail, (term, sum): (u64, u32)) -> Entry {
-    let place = Place {
-        lsn: Lsn(tail.last_index().0 * 4096),
-        offset: 64,
-    };
+    let place = Place { lsn: Lsn(tail.last_index().0 * 4096), offset: 64 };
     Entry {
         term: Term(term),
         size: 64,
@@ -98,17 +87,8 @@ pub(crate) fn follower(hard: HardState, log: &[(u64, u32)], commit: u64) -> Raft
 pub(crate) fn leader(term: u64, log: &[(u64, u32)], commit: u64) -> Raft {
     let found = log.partition_point(|(of, _)| *of < term);
     let before = tail(Base::default(), &log[..found]);
-    let mut raft = Raft::new(
-        Nanos(0),
-        config(1),
-        hard(term - 1, 0),
-        before,
-        Index(commit),
-    );
-    let mut out = Outbox {
-        lsn: Lsn(1 << 20),
-        ..Outbox::default()
-    };
+    let mut raft = Raft::new(Nanos(0), config(1), hard(term - 1, 0), before, Index(commit));
+    let mut out = Outbox { lsn: Lsn(1 << 20), ..Outbox::default() };
     raft.tick(Nanos(1), &mut out);
     raft.stored(Nanos(1), Lsn(2 << 20), &mut out);
     for own in &log[found..] {
@@ -120,41 +100,22 @@ pub(crate) fn leader(term: u64, log: &[(u64, u32)], commit: u64) -> Raft {
 
 /// A batch of one sector.
 pub(crate) fn batch(lsn: Lsn, items: Vec<Item>) -> Batch {
-    Batch {
-        lsn,
-        size: 4096,
-        durable_through: Lsn(0),
-        items,
-    }
+    Batch { lsn, size: 4096, durable_through: Lsn(0), items }
 }
 
 /// A term and vote in a batch.
 pub(crate) fn vote(term: u64, vote: u64) -> Item {
-    Item::Hard {
-        group: LOG,
-        hard: hard(term, vote),
-        is_unsure: false,
-    }
+    Item::Hard { group: LOG, hard: hard(term, vote), is_unsure: false }
 }
 
 /// A block in a batch.
 pub(crate) fn stored(index: u64, (term, sum): (u64, u32)) -> Item {
-    Item::Block {
-        group: LOG,
-        index: Index(index),
-        term: Term(term),
-        sum,
-    }
+    Item::Block { group: LOG, index: Index(index), term: Term(term), sum }
 }
 
 /// An append in a producer's first epoch.
 pub(crate) fn append(producer: u64, sequence: u64, record_count: u32) -> Appended {
-    Appended {
-        producer,
-        epoch: 1,
-        sequence,
-        record_count,
-    }
+    Appended { producer, epoch: 1, sequence, record_count }
 }
 
 fn begin(bytes: &mut BytesMut, kind: BlockKind, index: u64, first_offset: u64) -> BlockBuilder {
@@ -231,9 +192,7 @@ impl Fixture {
     pub(crate) fn new(blocks: &[BytesMut]) -> Self {
         let swarm = swarm();
         let mut oracle = Oracle::new(&[LOG], &swarm);
-        blocks
-            .iter()
-            .for_each(|block| oracle.commit_unchecked(block));
+        blocks.iter().for_each(|block| oracle.commit_unchecked(block));
         Self {
             rng: Rng::new(1),
             oracle,

@@ -119,16 +119,9 @@ impl History {
             is_stale: false,
             first_record: None,
         };
-        let before = self
-            .appends
-            .entry(identity)
-            .or_default()
-            .insert(sequence, sent);
+        let before = self.appends.entry(identity).or_default().insert(sequence, sent);
         if let Some(before) = before {
-            assert!(
-                before.offset.is_none(),
-                "a producer replaces an acknowledged append"
-            );
+            assert!(before.offset.is_none(), "a producer replaces an acknowledged append");
         }
     }
 
@@ -149,12 +142,7 @@ impl History {
             is_stale: false,
             first_record: Some(first_record),
         };
-        let first = self
-            .appends
-            .entry(identity)
-            .or_default()
-            .entry(sequence)
-            .or_insert(sent);
+        let first = self.appends.entry(identity).or_default().entry(sequence).or_insert(sent);
         assert!(
             (first.first_record, first.record_count) == (sent.first_record, record_count),
             "a client reuses sequence {sequence} for other records"
@@ -173,20 +161,14 @@ impl History {
         if let Some(offset) = outcome.offset() {
             self.on_committed(group, offset, records.end - records.start, committed);
         }
-        self.outcomes
-            .entry(producer)
-            .or_default()
-            .add(records, outcome);
+        self.outcomes.entry(producer).or_default().add(records, outcome);
     }
 
     /// Checks and records that a client has learned of `count` committed records at `offset`.
     fn on_committed(&mut self, group: usize, offset: u64, count: u64, committed: &[Committed]) {
         let (end, replied_at) = (offset + count, self.tick());
         let committed_end = committed.last().map_or(0, |last| last.end_offset);
-        assert!(
-            end <= committed_end,
-            "an append acknowledged at {offset} is not committed"
-        );
+        assert!(end <= committed_end, "an append acknowledged at {offset} is not committed");
         self.linear[group].on_reply(offset, count, replied_at);
         self.known_ends[group] = self.known_ends[group].max(end);
     }
@@ -204,9 +186,7 @@ impl History {
             .and_then(|it| it.get_mut(&sequence))
             .expect("it was sent");
         assert!(
-            self.tokens
-                .as_ref()
-                .is_some_and(|it| sent.token < it.newest()),
+            self.tokens.as_ref().is_some_and(|it| sent.token < it.newest()),
             "an append with the newest token is fenced"
         );
         sent.is_stale = true;
@@ -221,10 +201,7 @@ impl History {
         offset: u64,
         committed: &[Committed],
     ) -> bool {
-        let sent = self
-            .appends
-            .get_mut(&identity)
-            .and_then(|sent| sent.get_mut(&sequence));
+        let sent = self.appends.get_mut(&identity).and_then(|sent| sent.get_mut(&sequence));
         let sent = sent.expect("an append that was never sent is acknowledged");
         let (before, count) = (sent.offset.replace(offset), sent.record_count.into());
         self.on_committed(group, offset, count, committed);
@@ -280,10 +257,7 @@ pub(crate) fn check_blocks(group: u32, from: u64, payload: &[u8], committed: &[C
     while at < payload.len() {
         let block = Block::check(&payload[at..]).expect("a read returns an invalid block");
         let header = block.header();
-        assert!(
-            header.group.0 == group,
-            "a read returns a block of another log"
-        );
+        assert!(header.group.0 == group, "a read returns a block of another log");
         if let Some((index, offset)) = next {
             assert!(header.index.0 == index, "block indexes have a gap");
             assert!(header.first_offset.0 == offset, "block offsets have a gap");
@@ -295,19 +269,12 @@ pub(crate) fn check_blocks(group: u32, from: u64, payload: &[u8], committed: &[C
         }
         let known = committed.get(header.index.0 as usize - 1);
         let is_valid = known.is_some_and(|known| known.sum == header.sum);
-        assert!(
-            is_valid,
-            "a read returns uncommitted block {}",
-            header.index
-        );
+        assert!(is_valid, "a read returns uncommitted block {}", header.index);
         next = Some((header.index.0 + 1, header.next_offset().0));
         at += block.bytes().len();
     }
     let end = next.map_or(from, |(_, offset)| offset);
-    assert!(
-        at == 0 || end > from,
-        "the blocks end before the requested offset"
-    );
+    assert!(at == 0 || end > from, "the blocks end before the requested offset");
     end
 }
 
@@ -355,10 +322,7 @@ impl Audit {
 
     /// Records a new start offset, which may leave the log empty.
     pub(crate) fn on_start(&mut self, start: u64, oracle: &Oracle, history: &History) {
-        assert!(
-            start > self.next_offset(),
-            "a read above the start offset is answered as trimmed"
-        );
+        assert!(start > self.next_offset(), "a read above the start offset is answered as trimmed");
         self.start = start;
         if start == oracle.end_offset(self.group) {
             self.skip_to(start, oracle, history);
@@ -367,18 +331,9 @@ impl Audit {
 
     /// Skips the trimmed records below `offset`, checking their appends from the oracle's record instead.
     fn skip_to(&mut self, offset: u64, oracle: &Oracle, history: &History) {
-        for (first, append) in oracle
-            .trim_history(self.group)
-            .between(self.next_offset, offset)
-        {
+        for (first, append) in oracle.trim_history(self.group).between(self.next_offset, offset) {
             let identity = (append.producer, append.epoch);
-            self.on_append(
-                identity,
-                append.sequence,
-                append.record_count,
-                *first,
-                history,
-            );
+            self.on_append(identity, append.sequence, append.record_count, *first, history);
         }
         self.next_offset = offset;
     }
@@ -393,31 +348,21 @@ impl Audit {
             at += block.bytes().len();
             let header = block.header();
             let is_next = follower.replace(header.index.next());
-            assert!(
-                is_next.is_none_or(|index| header.index == index),
-                "block indexes have a gap"
-            );
+            assert!(is_next.is_none_or(|index| header.index == index), "block indexes have a gap");
             // No-op blocks have no offset to request, so they may be skipped between replies.
             assert!(header.index.0 >= self.next_index, "block indexes decrease");
             let begin = header.first_offset.0;
             if (self.next_offset + 1..=self.start).contains(&begin) {
                 self.skip_to(begin, oracle, history);
             }
-            assert!(
-                header.first_offset.0 == self.next_offset,
-                "record offsets have a gap"
-            );
-            let sum = committed
-                .get(header.index.0 as usize - 1)
-                .map(|known| known.sum);
+            assert!(header.first_offset.0 == self.next_offset, "record offsets have a gap");
+            let sum = committed.get(header.index.0 as usize - 1).map(|known| known.sum);
             assert!(
                 sum == Some(header.sum),
                 "a replica's block {} differs from the committed one",
                 header.index
             );
-            let records = block
-                .appends()
-                .filter(|_| header.kind == BlockKind::Records);
+            let records = block.appends().filter(|_| header.kind == BlockKind::Records);
             for append in records {
                 let identity = (append.header.producer.0, append.header.epoch.0);
                 let sequence = append.header.sequence.0;
@@ -444,31 +389,16 @@ impl Audit {
         offset: u64,
         history: &History,
     ) -> Sent {
-        let sent = history
-            .appends
-            .get(&identity)
-            .and_then(|sent| sent.get(&sequence));
+        let sent = history.appends.get(&identity).and_then(|sent| sent.get(&sequence));
         let Some(sent) = sent else {
             panic!("stored append {identity:?} {sequence} was never sent")
         };
-        assert!(
-            sent.record_count == record_count,
-            "an append's record count changed"
-        );
-        assert!(
-            sent.token >= self.token,
-            "an append with a stale token is committed"
-        );
-        assert!(
-            !sent.is_stale,
-            "an append that was refused as stale is stored"
-        );
+        assert!(sent.record_count == record_count, "an append's record count changed");
+        assert!(sent.token >= self.token, "an append with a stale token is committed");
+        assert!(!sent.is_stale, "an append that was refused as stale is stored");
         self.token = sent.token;
         let (epoch, next) = self.producers.entry(identity.0).or_insert((identity.1, 0));
-        assert!(
-            identity.1 >= *epoch,
-            "fenced producer epoch {identity:?} has appended"
-        );
+        assert!(identity.1 >= *epoch, "fenced producer epoch {identity:?} has appended");
         if identity.1 > *epoch {
             (*epoch, *next) = (identity.1, 0);
         }
@@ -478,31 +408,18 @@ impl Audit {
         );
         *next += u64::from(record_count);
         self.ends.insert(identity, *next);
-        self.requests
-            .push((offset, record_count, sent.requested_at));
+        self.requests.push((offset, record_count, sent.requested_at));
         if let Some(first) = sent.first_record {
             let records = (first..).zip(offset..).take(record_count as usize);
-            self.submitted
-                .entry(identity.0)
-                .or_default()
-                .extend(records);
+            self.submitted.entry(identity.0).or_default().extend(records);
         }
         *sent
     }
 
     fn check_records(&mut self, append: &Append<'_>, version: u32, first_record: Option<u64>) {
-        let AppendHeader {
-            producer,
-            epoch,
-            sequence,
-            record_count,
-            ..
-        } = append.header;
+        let AppendHeader { producer, epoch, sequence, record_count, .. } = append.header;
         let identity = (producer.0, epoch.0);
-        assert!(
-            append.first_offset.0 == self.next_offset,
-            "record offsets have a gap"
-        );
+        assert!(append.first_offset.0 == self.next_offset, "record offsets have a gap");
         let found = records(append.payload, record_count).expect("the block is valid");
         for (skip, bytes) in (0..).zip(found) {
             let (sequence, expected) = (sequence.0 + skip, &mut self.expected);
@@ -542,10 +459,7 @@ impl Audit {
             let end = self.ends.get(identity).copied().unwrap_or(0);
             let acked = sent.iter().rev().find(|(_, sent)| sent.offset.is_some());
             if let Some((sequence, _)) = acked {
-                assert!(
-                    *sequence < end,
-                    "acknowledged append {identity:?} {sequence} is lost"
-                );
+                assert!(*sequence < end, "acknowledged append {identity:?} {sequence} is lost");
             }
         }
     }

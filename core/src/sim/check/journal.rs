@@ -118,10 +118,7 @@ pub(crate) fn read(bytes: &[u8]) -> Batch {
                 let vote = (vote != 0).then_some(NodeId(vote));
                 items.push(Item::Hard {
                     group,
-                    hard: HardState {
-                        term: Term(u64_at(item, 16)),
-                        vote,
-                    },
+                    hard: HardState { term: Term(u64_at(item, 16)), vote },
                     is_unsure: item[7] != 0,
                 });
             }
@@ -147,12 +144,7 @@ pub(crate) fn read(bytes: &[u8]) -> Batch {
         at += u32_at(item, 0) as usize;
     }
     assert_eq!(at, end, "the items do not fill their batch");
-    Batch {
-        lsn,
-        size: u32_at(bytes, 32) as usize,
-        durable_through: Lsn(u64_at(bytes, 48)),
-        items,
-    }
+    Batch { lsn, size: u32_at(bytes, 32) as usize, durable_through: Lsn(u64_at(bytes, 48)), items }
 }
 
 /// The bytes of each item of a batch.
@@ -180,11 +172,7 @@ pub(crate) fn contents(bytes: &[u8]) -> Vec<Content> {
                 group: GroupId(u32_at(item, 12)),
                 index: Index(u64_at(item, 16)),
                 sum: u32_at(item, 8),
-                appends: if is_trim {
-                    Vec::new()
-                } else {
-                    appends(&item[..size], append_count)
-                },
+                appends: if is_trim { Vec::new() } else { appends(&item[..size], append_count) },
                 trim: is_trim.then(|| u64_at(item, payload_at)),
             });
         }
@@ -227,21 +215,11 @@ mod tests {
     #[test]
     fn malformed_batches_are_rejected() {
         let batch = read(&laid_out());
-        let hard = HardState {
-            term: Term(7),
-            vote: Some(NodeId(3)),
-        };
+        let hard = HardState { term: Term(7), vote: Some(NodeId(3)) };
         let group = GroupId(1);
         assert_eq!(
             (batch.size, batch.items),
-            (
-                4096,
-                vec![Item::Hard {
-                    group,
-                    hard,
-                    is_unsure: false
-                }]
-            )
+            (4096, vec![Item::Hard { group, hard, is_unsure: false }])
         );
         let cases = [
             ("a batch lacks its flush header", 0, 0),

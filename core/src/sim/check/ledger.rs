@@ -104,10 +104,7 @@ impl Ledger {
     ) {
         self.write_count += 1;
         if let Some((found, beyond)) = self.found.take() {
-            assert!(
-                starts_generation || beyond == 0,
-                "recovered writes are used without a sync"
-            );
+            assert!(starts_generation || beyond == 0, "recovered writes are used without a sync");
             let durable = std::mem::replace(&mut self.durable, found);
             self.promised.get_or_insert(durable);
             // The recovered batches are now durable, and later ones will be overwritten.
@@ -127,16 +124,9 @@ impl Ledger {
         }
         for batch in batches {
             if let Some(last) = self.issued.back() {
-                assert!(
-                    batch.lsn > last.batch.lsn,
-                    "batches are written out of order"
-                );
+                assert!(batch.lsn > last.batch.lsn, "batches are written out of order");
             }
-            self.issued.push_back(Issued {
-                write,
-                batch,
-                is_done: false,
-            });
+            self.issued.push_back(Issued { write, batch, is_done: false });
         }
     }
 
@@ -144,13 +134,7 @@ impl Ledger {
     /// was deleted.
     fn note_tombstones(&mut self, batch: &Batch) {
         for item in &batch.items {
-            if let Item::Tombstone {
-                group,
-                lsn,
-                removed_at,
-                next_segment,
-                ..
-            } = *item
+            if let Item::Tombstone { group, lsn, removed_at, next_segment, .. } = *item
                 && let Some(at) = self.groups.iter().position(|known| *known == group)
             {
                 let state = &mut self.durable[at];
@@ -162,12 +146,7 @@ impl Ledger {
 
     /// Records a durable batch, and forgets those that the ring has overwritten.
     fn keep(&mut self, batch: &Batch) {
-        let Batch {
-            lsn,
-            size,
-            durable_through,
-            ..
-        } = *batch;
+        let Batch { lsn, size, durable_through, .. } = *batch;
         self.confirmed = self.confirmed.max(durable_through);
         let oldest = self.ring.file_of(lsn) + 1;
         let is_overwritten = |extent: &Extent| {
@@ -178,19 +157,12 @@ impl Ledger {
         }
         let is_block = |item: &Item| matches!(item, Item::Block { .. });
         let has_blocks = batch.items.iter().any(is_block);
-        self.kept.push_back(Extent {
-            lsn,
-            size,
-            has_blocks,
-        });
+        self.kept.push_back(Extent { lsn, size, has_blocks });
     }
 
     /// Asserts that a durable-LSN marker about to be written covers only durable batches.
     pub(crate) fn on_marker_write(&self, through: Lsn) {
-        assert!(
-            through <= self.end(),
-            "the durable-LSN marker is ahead of the journal: {through}"
-        );
+        assert!(through <= self.end(), "the durable-LSN marker is ahead of the journal: {through}");
     }
 
     /// Records that the durable-LSN marker was written.
@@ -244,11 +216,7 @@ impl Ledger {
     /// Records the completion of a journal write.
     pub(crate) fn on_stored(&mut self, write: WriteId) {
         self.write_count += 1;
-        for issued in self
-            .issued
-            .iter_mut()
-            .filter(|issued| issued.write == write)
-        {
+        for issued in self.issued.iter_mut().filter(|issued| issued.write == write) {
             issued.is_done = true;
         }
         while self.issued.front().is_some_and(|issued| issued.is_done) {
@@ -361,9 +329,8 @@ impl Ledger {
         let mut beyond = 0;
         loop {
             let mut is_found = true;
-            for ((raft, state), is_whole) in by_group(&self.groups, rafts.clone())
-                .zip(&state)
-                .zip(&mut *is_whole)
+            for ((raft, state), is_whole) in
+                by_group(&self.groups, rafts.clone()).zip(&state).zip(&mut *is_whole)
             {
                 is_found &= state.is_found(raft);
                 *is_whole |= state.is_found(raft);
@@ -427,21 +394,17 @@ impl Ledger {
         state: &mut [GroupState],
     ) {
         let rows = || std::iter::once(&self.issued).chain(&self.overwritten);
-        for ((wanted, raft), state) in self
-            .groups
-            .iter()
-            .zip(by_group(&self.groups, rafts))
-            .zip(state)
+        for ((wanted, raft), state) in
+            self.groups.iter().zip(by_group(&self.groups, rafts)).zip(state)
         {
             let base = raft.map_or(Index(0), |raft| raft.tail().base().index);
             let items = rows().flatten().flat_map(|issued| &issued.batch.items);
             let released = items.filter_map(|item| match *item {
-                Item::Checkpoint {
-                    group,
-                    index,
-                    first_segment,
-                    ..
-                } if group == *wanted && index <= base => Some(first_segment),
+                Item::Checkpoint { group, index, first_segment, .. }
+                    if group == *wanted && index <= base =>
+                {
+                    Some(first_segment)
+                }
                 _ => None,
             });
             state.first_segment = released.fold(state.first_segment, u32::max);
@@ -543,10 +506,7 @@ impl Ledger {
     /// Whether this vote was ever durable on this disk. The node may since have moved to a later term, or
     /// lost the vote, in which case it must not vote again in that term.
     pub(crate) fn has_voted(&self, group: usize, term: Term, candidate: NodeId) -> bool {
-        let vote = HardState {
-            term,
-            vote: Some(candidate),
-        };
+        let vote = HardState { term, vote: Some(candidate) };
         self.durable[group].votes.contains(&vote)
     }
 
@@ -581,9 +541,7 @@ fn by_group<'r>(
     groups: &[GroupId],
     rafts: impl Iterator<Item = &'r Raft> + Clone,
 ) -> impl Iterator<Item = Option<&'r Raft>> {
-    groups
-        .iter()
-        .map(move |group| rafts.clone().find(|raft| raft.group() == *group))
+    groups.iter().map(move |group| rafts.clone().find(|raft| raft.group() == *group))
 }
 
 #[cfg(test)]

@@ -85,11 +85,7 @@ impl Linear {
         let known = end.min(self.low.len());
         // No client may have seen a record beyond the final end.
         if let Some(at) = (known..self.high.len()).find(|at| self.high[*at] < u64::MAX) {
-            return Err(Contradiction {
-                offset: at as u64,
-                high: self.high[at],
-                low: u64::MAX,
-            });
+            return Err(Contradiction { offset: at as u64, high: self.high[at], low: u64::MAX });
         }
         let mut highs = self.high[..known].to_vec();
         for at in (1..known).rev() {
@@ -99,11 +95,7 @@ impl Linear {
         for (at, high) in highs.into_iter().enumerate() {
             low = low.max(self.low[at]);
             if low >= high {
-                return Err(Contradiction {
-                    offset: at as u64,
-                    high,
-                    low,
-                });
+                return Err(Contradiction { offset: at as u64, high, low });
             }
         }
         Ok(())
@@ -164,11 +156,7 @@ mod tests {
     fn is_linear(operations: &[Operation], final_length: u64) -> bool {
         let mut linear = Linear::new();
         for operation in operations {
-            let Operation {
-                act,
-                requested_at,
-                replied_at,
-            } = *operation;
+            let Operation { act, requested_at, replied_at } = *operation;
             match (act, replied_at) {
                 (Act::Append { at: Some(at) }, replied_at) => {
                     linear.on_request(at, 1, requested_at);
@@ -216,9 +204,7 @@ mod tests {
         for _ in 0..rng.below(5) {
             let (requested_at, replied_at) = span(rng, operations.len());
             operations.push(Operation {
-                act: Act::End {
-                    end: rng.below(length + 2),
-                },
+                act: Act::End { end: rng.below(length + 2) },
                 requested_at,
                 replied_at: Some(replied_at),
             });
@@ -247,11 +233,7 @@ mod tests {
         linear.on_request(0, 1, 10);
         linear.on_reply(0, 1, 20);
         linear.on_end(0, 30, 40);
-        let contradiction = Contradiction {
-            offset: 0,
-            high: 20,
-            low: 30,
-        };
+        let contradiction = Contradiction { offset: 0, high: 20, low: 30 };
         assert_eq!(linear.check(1), Err(contradiction));
     }
 

@@ -25,10 +25,7 @@ pub(crate) struct RecoveryTimer {
 
 impl RecoveryTimer {
     pub(crate) fn new(world: &World<'_>) -> Self {
-        Self {
-            from: world.now,
-            timeout: longest_timeout(world),
-        }
+        Self { from: world.now, timeout: longest_timeout(world) }
     }
 
     /// Asserts that the wait took at most `timeout_count` election timeouts, plus retry pauses.
@@ -39,9 +36,7 @@ impl RecoveryTimer {
         let round_trip = Nanos(2 * swarm.delay.after(swarm.delay_spread).0);
         let timeout = self.timeout.max(longest_timeout(world)).max(round_trip);
         let pauses = swarm.client_patience.after(swarm.redial_span);
-        let mut longest = Nanos(timeout_count * timeout.0)
-            .after(pauses)
-            .after(CATCH_UP_TIMEOUT);
+        let mut longest = Nanos(timeout_count * timeout.0).after(pauses).after(CATCH_UP_TIMEOUT);
         if swarm.shape.catch_up_size == 1 {
             longest = Nanos(SLOW_FACTOR * longest.0);
         }

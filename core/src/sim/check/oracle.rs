@@ -77,8 +77,7 @@ impl GroupRecord {
     /// Records a commit, and asserts that each producer's appends occur once, in order and without gaps.
     fn on_commit(&mut self, index: Index, sum: u32, marks: &mut Marks) {
         let committed = self.contents.remove(&(index, sum));
-        self.trim_history
-            .on_commit(index, committed.as_ref(), marks);
+        self.trim_history.on_commit(index, committed.as_ref(), marks);
         let trim = committed.as_ref().and_then(|it| it.trim);
         if let Some(blocks) = &mut self.blocks
             && let Some(archived) = blocks.on_commit(index, sum, trim)
@@ -87,17 +86,9 @@ impl GroupRecord {
         }
         let appends = committed.into_iter().flat_map(|content| content.appends);
         for append in appends.filter(|it| it.sequence != SEQUENCE_RESTORED.0) {
-            let Appended {
-                producer,
-                epoch,
-                sequence,
-                record_count,
-            } = append;
+            let Appended { producer, epoch, sequence, record_count } = append;
             let known = self.producers.entry(producer).or_insert((epoch, 0));
-            assert!(
-                epoch >= known.0,
-                "an append of a fenced producer epoch is committed"
-            );
+            assert!(epoch >= known.0, "an append of a fenced producer epoch is committed");
             if epoch > known.0 {
                 *known = (epoch, 0);
             }
@@ -174,9 +165,7 @@ impl Oracle {
             replicas: (0..node_count)
                 .map(|_| groups.iter().map(|_| Replica::default()).collect())
                 .collect(),
-            ledgers: (0..node_count)
-                .map(|_| Ledger::new(groups, swarm.shape.ring))
-                .collect(),
+            ledgers: (0..node_count).map(|_| Ledger::new(groups, swarm.shape.ring)).collect(),
         }
     }
 
@@ -194,11 +183,7 @@ impl Oracle {
     pub(crate) fn check_ages(&mut self, now: Nanos) {
         for record in &mut self.records {
             // A single replica has only its own clock.
-            if record
-                .configurations
-                .values()
-                .all(|it| it.voters().len() > 1)
-            {
+            if record.configurations.values().all(|it| it.voters().len() > 1) {
                 record.trim_history.check_ages(now);
             }
         }
@@ -215,19 +200,12 @@ impl Oracle {
 
     /// Offset after the last committed record of a group.
     pub(crate) fn end_offset(&self, group: usize) -> u64 {
-        self.records[group]
-            .committed
-            .last()
-            .map_or(0, |last| last.end_offset)
+        self.records[group].committed.last().map_or(0, |last| last.end_offset)
     }
 
     /// Records a journal write: its batches in the node's ledger, and its blocks as candidates for commit.
     pub(crate) fn on_store(&mut self, node: Party, store: &Store) {
-        let read = store
-            .runs
-            .iter()
-            .map(|bytes| journal::read(bytes))
-            .collect();
+        let read = store.runs.iter().map(|bytes| journal::read(bytes)).collect();
         self.ledgers[node].on_store(store.write, store.opens_life, read);
         for bytes in &store.runs {
             if self.records.iter().any(|it| it.blocks.is_some()) {
@@ -375,10 +353,7 @@ impl Oracle {
         } else {
             disk.has(group, durable, sum_at(raft, durable))
         };
-        assert!(
-            is_there,
-            "block {durable} is reported durable but is not on disk"
-        );
+        assert!(is_there, "block {durable} is reported durable but is not on disk");
     }
 
     /// Asserts that an installed snapshot ends at a committed block beyond the replica's commit index.
@@ -386,15 +361,9 @@ impl Oracle {
         let base = raft.tail().base();
         let replica = &self.replicas[node][group];
         if raft.durable() < base.index && replica.base < base.index {
-            assert!(
-                base.index > replica.commit,
-                "a snapshot replaces committed blocks"
-            );
+            assert!(base.index > replica.commit, "a snapshot replaces committed blocks");
             let is_valid = self.is_committed(group, &base);
-            assert!(
-                is_valid,
-                "a snapshot ends at an uncommitted block: {base:?}"
-            );
+            assert!(is_valid, "a snapshot ends at an uncommitted block: {base:?}");
             let replica = &mut self.replicas[node][group];
             replica.sums = sums_below(&base);
             replica.commit = base.index;
@@ -411,14 +380,8 @@ impl Oracle {
         replica.start = start;
         let trim_history = &self.records[group].trim_history;
         let least = trim_history.start_at(replica.commit);
-        assert!(
-            start >= least,
-            "a replica starts at {start} despite a committed trim to {least}"
-        );
-        assert!(
-            trim_history.is_local_start(start),
-            "no committed trim starts the log at {start}"
-        );
+        assert!(start >= least, "a replica starts at {start} despite a committed trim to {least}");
+        assert!(trim_history.is_local_start(start), "no committed trim starts the log at {start}");
     }
 
     /// Log matching (thesis 3.5): blocks with the same index and term are identical on all replicas.
@@ -449,11 +412,7 @@ impl Oracle {
                 sums.resize(at + 1, BTreeMap::new());
             }
             let sum = *sums[at].entry(entry.term).or_insert(entry.sum);
-            assert!(
-                sum == entry.sum,
-                "two blocks have index {index} and term {}",
-                entry.term
-            );
+            assert!(sum == entry.sum, "two blocks have index {index} and term {}", entry.term);
         }
     }
 
@@ -487,15 +446,8 @@ impl Oracle {
         let key = self.configuration_key(group, raft);
         let record = &mut self.records[group];
         let first = *record.leaders.entry(term).or_insert(node);
-        assert!(
-            first == node,
-            "two leaders of term {term}: {first} and {node}"
-        );
-        let disks = Disks {
-            ids: &self.ids,
-            current: &self.ledgers,
-            wiped: &self.wiped,
-        };
+        assert!(first == node, "two leaders of term {term}: {first} and {node}");
+        let disks = Disks { ids: &self.ids, current: &self.ledgers, wiped: &self.wiped };
         if let Err(count) = disks.quorum(&record.configurations[&key], |disk| {
             disk.has_voted(group, term, self.ids[node])
         }) {
@@ -520,11 +472,7 @@ impl Oracle {
     /// Asserts that replicas agree on committed blocks, and that each is on a quorum of disks.
     fn check_commit(&mut self, node: Party, group: usize, raft: &Raft, marks: &mut Marks) {
         let key = self.configuration_key(group, raft);
-        let disks = Disks {
-            ids: &self.ids,
-            current: &self.ledgers,
-            wiped: &self.wiped,
-        };
+        let disks = Disks { ids: &self.ids, current: &self.ledgers, wiped: &self.wiped };
         let replica = &mut self.replicas[node][group];
         assert!(raft.commit() >= replica.commit, "a commit index decreases");
         let record = &mut self.records[group];
@@ -537,39 +485,26 @@ impl Oracle {
                 assert!(known.sum == sum, "two blocks are committed at {index}");
                 continue;
             }
-            assert!(
-                raft.is_leader(),
-                "a follower commits a block before its leader"
-            );
-            if let Err(count) = disks.quorum(&record.configurations[&key], |disk| {
-                disk.counts(group, Index(index), sum)
-            }) {
+            assert!(raft.is_leader(), "a follower commits a block before its leader");
+            if let Err(count) = disks
+                .quorum(&record.configurations[&key], |disk| disk.counts(group, Index(index), sum))
+            {
                 panic!("block {index} is committed on only {count} disks");
             }
             let is_here = self.ledgers[node].has(group, Index(index), sum);
             marks.decided_ahead_of_disk += u64::from(!is_here);
-            let entry = raft
-                .tail()
-                .entry(Index(index))
-                .expect("the block is in the tail");
+            let entry = raft.tail().entry(Index(index)).expect("the block is in the tail");
             marks.decided_in_later_term += u64::from(entry.term < raft.term());
             let end_offset = entry.next_offset().0;
             let term = raft.term();
             is_first = true;
-            record.committed.push(Committed {
-                sum,
-                end_offset,
-                term,
-            });
+            record.committed.push(Committed { sum, end_offset, term });
             marks.committed += 1;
             record.on_commit(Index(index), sum, marks);
         }
         // Blocks of older terms are committed by one of this term above them (thesis 3.6.2).
         let is_own = raft.tail().term_at(raft.commit()) == Some(raft.term());
-        assert!(
-            is_own || !is_first,
-            "a leader commits by counting a block of an older term"
-        );
+        assert!(is_own || !is_first, "a leader commits by counting a block of an older term");
         replica.commit = raft.commit();
     }
 
@@ -590,19 +525,13 @@ impl Oracle {
     }
 
     pub(crate) fn group(&self, group: u32) -> usize {
-        self.groups
-            .iter()
-            .position(|known| known.0 == group)
-            .expect("a group of this cluster")
+        self.groups.iter().position(|known| known.0 == group).expect("a group of this cluster")
     }
 
     /// Asserts that no node detected diverged replicas or a protocol violation.
     pub(crate) fn check_faults<'s>(&self, shards: impl Iterator<Item = &'s Shard>) {
         let shards = shards.inspect(|shard| {
-            assert!(
-                shard.has_no_divergence(),
-                "a node reports diverged replicas"
-            );
+            assert!(shard.has_no_divergence(), "a node reports diverged replicas");
         });
         let rafts = shards.flat_map(Shard::rafts);
         rafts.map(Raft::faults).for_each(assert_no_faults);
@@ -631,18 +560,9 @@ impl Oracle {
 }
 
 fn assert_no_faults(faults: &Faults) {
-    assert!(
-        faults.disagreement_count == 0,
-        "a replica reports conflicting committed blocks"
-    );
-    assert!(
-        faults.malformed_count == 0,
-        "a replica reports a malformed message"
-    );
-    assert!(
-        faults.unknown_sender_count == 0,
-        "a replica reports an unknown sender"
-    );
+    assert!(faults.disagreement_count == 0, "a replica reports conflicting committed blocks");
+    assert!(faults.malformed_count == 0, "a replica reports a malformed message");
+    assert!(faults.unknown_sender_count == 0, "a replica reports an unknown sender");
 }
 
 /// Checksums of the blocks up to `base`. Only the last is known; the others are 0.

@@ -10,11 +10,7 @@ pub(super) struct Outcomes(Vec<(u64, Outcome)>);
 
 impl Outcomes {
     pub(super) fn add(&mut self, records: Range<u64>, outcome: Outcome) {
-        self.0.extend(
-            records
-                .zip(0..)
-                .map(|(record, skip)| (record, outcome.further(skip))),
-        );
+        self.0.extend(records.zip(0..).map(|(record, skip)| (record, outcome.further(skip))));
     }
 
     /// `stored` has the number and offset of each of the client's records in the log, in log order.
@@ -52,14 +48,8 @@ mod tests {
     #[test]
     fn outcomes_that_contradict_the_log_are_detected() {
         let mut outcomes = Outcomes::default();
-        outcomes.add(
-            0..2,
-            Outcome::Committed {
-                offset: 5,
-                term: 1,
-                durability: Durability::Quorum,
-            },
-        );
+        outcomes
+            .add(0..2, Outcome::Committed { offset: 5, term: 1, durability: Durability::Quorum });
         outcomes.add(2..3, Outcome::Unknown);
         outcomes.add(3..4, Outcome::NotCommitted(NotCommittedReason::NotLeader));
         outcomes.check(&[(0, 5), (1, 6)]);
@@ -67,18 +57,9 @@ mod tests {
         let cases: [(&str, &[(u64, u64)]); 5] = [
             ("an acknowledged record is not at", &[(0, 5)]),
             ("an acknowledged record is not at", &[(0, 5), (1, 7)]),
-            (
-                "a client's record is stored twice",
-                &[(0, 5), (1, 6), (1, 7)],
-            ),
-            (
-                "a client's record is stored twice",
-                &[(2, 4), (0, 5), (1, 6)],
-            ),
-            (
-                "a record reported as not committed",
-                &[(0, 5), (1, 6), (3, 7)],
-            ),
+            ("a client's record is stored twice", &[(0, 5), (1, 6), (1, 7)]),
+            ("a client's record is stored twice", &[(2, 4), (0, 5), (1, 6)]),
+            ("a record reported as not committed", &[(0, 5), (1, 6), (3, 7)]),
         ];
         for (message, stored) in cases {
             assert_violates(message, || outcomes.check(stored));

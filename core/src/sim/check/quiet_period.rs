@@ -42,10 +42,7 @@ impl QuietPeriod {
             moves <= 2 * (u64::from(world.swarm.group_count) + u64::from(world.operator.is_some())),
             "leader balancing does not settle: {moves} moves"
         );
-        assert!(
-            count <= moves,
-            "leaders change without a fault: {count} times"
-        );
+        assert!(count <= moves, "leaders change without a fault: {count} times");
         let (before, terms) = (&self.terms, terms(world));
         assert!(
             terms
@@ -74,9 +71,7 @@ impl QuietPeriod {
     /// four for each append or linearizable read: blocks, a reply, a heartbeat and its reply.
     fn frame_count(&self, world: &World<'_>) -> u64 {
         let span = world.now.since(self.from);
-        let beat_count = world
-            .shortest_heartbeat
-            .map_or(0, |pause| span.0 / pause.0 + 1);
+        let beat_count = world.shortest_heartbeat.map_or(0, |pause| span.0 / pause.0 + 1);
         let (before, marks) = (&self.marks, &world.marks);
         let read_count = marks.reads_linearizable - before.reads_linearizable;
         let asked = marks.acked - before.acked + read_count;
@@ -88,16 +83,9 @@ impl QuietPeriod {
     pub(crate) fn check_stop(&self, span: Nanos, world: &World<'_>) {
         let (before, marks) = (&self.marks, &world.marks);
         let count = marks.stops_in_peace - before.stops_in_peace;
-        assert!(
-            count == 1,
-            "a graceful stop has not drained after {} ms",
-            span.0 / 1_000_000
-        );
+        assert!(count == 1, "a graceful stop has not drained after {} ms", span.0 / 1_000_000);
         let count = marks.unknown - before.unknown;
-        assert!(
-            count == 0,
-            "a graceful stop leaves appends with unknown outcome: {count}"
-        );
+        assert!(count == 0, "a graceful stop leaves appends with unknown outcome: {count}");
         let count = marks.elections - before.elections;
         let led = u64::from(world.swarm.group_count);
         assert!(

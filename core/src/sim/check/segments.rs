@@ -28,10 +28,7 @@ impl WrittenSegments {
         position: u64,
         buffer: Option<Bytes>,
     ) {
-        self.contents
-            .entry(segment)
-            .or_default()
-            .truncate(position as usize);
+        self.contents.entry(segment).or_default().truncate(position as usize);
         self.pending.insert(write, (segment, position, buffer));
     }
 
@@ -46,8 +43,7 @@ impl WrittenSegments {
     }
 
     pub(crate) fn on_removed(&mut self, group: GroupId, below: u32) {
-        self.contents
-            .retain(|(of, number), _| *of != group || *number >= below);
+        self.contents.retain(|(of, number), _| *of != group || *number >= below);
     }
 
     /// Write ids restart with the process.
@@ -62,17 +58,12 @@ impl WrittenSegments {
 
     /// Each segment with the size of its known start.
     pub(crate) fn sizes(&self) -> impl Iterator<Item = (Segment, usize)> {
-        self.contents
-            .iter()
-            .map(|(segment, known)| (*segment, known.len()))
+        self.contents.iter().map(|(segment, known)| (*segment, known.len()))
     }
 
     /// Checks the result of a read of `size` bytes at `position`.
     pub(crate) fn check(&self, segment: Segment, position: u64, size: usize, found: &[u8]) {
-        let known = self
-            .contents
-            .get(&segment)
-            .and_then(|it| it.get(position as usize..));
+        let known = self.contents.get(&segment).and_then(|it| it.get(position as usize..));
         let known = known.unwrap_or_default();
         assert!(
             found.starts_with(&known[..size.min(known.len())]),

@@ -63,10 +63,9 @@ impl TrimHistory {
         };
         if let Some(start) = content.trim {
             match self.archived {
-                Some(it) => assert!(
-                    start <= it.end(),
-                    "the disks drop records that are not archived"
-                ),
+                Some(it) => {
+                    assert!(start <= it.end(), "the disks drop records that are not archived")
+                }
                 None => self.move_start(index, start, marks),
             }
             if start > self.start_at(index) {
@@ -82,14 +81,8 @@ impl TrimHistory {
     }
 
     fn move_start(&mut self, index: Index, start: u64, marks: &mut Marks) {
-        assert!(
-            self.is_kept,
-            "a log is trimmed without a request or retention"
-        );
-        assert!(
-            start <= self.end_offset,
-            "a trim beyond the end is committed"
-        );
+        assert!(self.is_kept, "a log is trimmed without a request or retention");
+        assert!(start <= self.end_offset, "a trim beyond the end is committed");
         if start > self.latest() {
             self.moves.push((index, start));
             marks.trims += 1;
@@ -131,21 +124,14 @@ impl TrimHistory {
             self.commits.push_back((self.end_offset, now));
         }
         while let Some((_, at)) = self.commits.pop_front_if(|it| it.0 <= start) {
-            assert!(
-                now.since(at) >= self.age_min,
-                "a record expires before its time"
-            );
+            assert!(now.since(at) >= self.age_min, "a record expires before its time");
         }
     }
 
     /// The first offset on the disks as of the commit index `commit`.
     pub(crate) fn start_at(&self, commit: Index) -> u64 {
-        let count = self
-            .local_moves
-            .partition_point(|(index, _)| *index <= commit);
-        count
-            .checked_sub(1)
-            .map_or(0, |last| self.local_moves[last].1)
+        let count = self.local_moves.partition_point(|(index, _)| *index <= commit);
+        count.checked_sub(1).map_or(0, |last| self.local_moves[last].1)
     }
 
     /// Whether `offset` was ever the first on the disks.
@@ -231,11 +217,7 @@ pub(crate) fn send_trim(
         _ => rng.between(start, end),
     };
     let group = group.0;
-    let request = connection.send_request(|request| TrimRequest {
-        request,
-        before,
-        group,
-    });
+    let request = connection.send_request(|request| TrimRequest { request, before, group });
     (request, before)
 }
 
@@ -248,10 +230,7 @@ pub(crate) fn check_reply(
 ) -> Option<u64> {
     let (first, end) = (reply.first_offset.to_native(), reply.end_offset.to_native());
     let trim_history = context.oracle.trim_history(position);
-    assert!(
-        trim_history.is_start(first),
-        "no committed trim starts the log at {first}"
-    );
+    assert!(trim_history.is_start(first), "no committed trim starts the log at {first}");
     assert!(
         end <= context.oracle.end_offset(position),
         "a trim reply's end is beyond the committed end"
@@ -278,21 +257,12 @@ mod tests {
     use crate::sim::check::fixtures::{Fixture, append, assert_violates, block, trim};
 
     fn content(trim: Option<u64>, record_count: u32) -> Content {
-        let append = Appended {
-            producer: 1,
-            epoch: 1,
-            sequence: 0,
-            record_count,
-        };
+        let append = Appended { producer: 1, epoch: 1, sequence: 0, record_count };
         Content {
             group: GroupId(1),
             index: Index(1),
             sum: 0,
-            appends: if trim.is_some() {
-                Vec::new()
-            } else {
-                vec![append]
-            },
+            appends: if trim.is_some() { Vec::new() } else { vec![append] },
             trim,
         }
     }
@@ -309,18 +279,10 @@ mod tests {
         trim_history.on_commit(Index(6), Some(&content(Some(15), 0)), &mut marks);
         let starts = [2, 3, 4, 5, 6].map(|index| trim_history.start_at(Index(index)));
         assert_eq!(starts, [0, 7, 7, 7, 15]);
-        assert_eq!(
-            (trim_history.latest(), marks.trims, marks.trims_retained),
-            (15, 2, 2)
-        );
+        assert_eq!((trim_history.latest(), marks.trims, marks.trims_retained), (15, 2, 2));
         assert!(trim_history.is_start(0) && trim_history.is_start(7) && !trim_history.is_start(4));
-        let offsets = |from, to| {
-            trim_history
-                .between(from, to)
-                .iter()
-                .map(|(at, _)| *at)
-                .collect::<Vec<_>>()
-        };
+        let offsets =
+            |from, to| trim_history.between(from, to).iter().map(|(at, _)| *at).collect::<Vec<_>>();
         assert_eq!(offsets(0, 15), [0, 10]);
         assert_eq!(offsets(0, 10), [0]);
     }
@@ -328,18 +290,13 @@ mod tests {
     #[test]
     fn invalid_committed_trims_are_detected() {
         let on_commit = |is_kept, before| {
-            let mut trim_history = TrimHistory {
-                is_kept,
-                ..TrimHistory::default()
-            };
+            let mut trim_history = TrimHistory { is_kept, ..TrimHistory::default() };
             let marks = &mut Marks::default();
             trim_history.on_commit(Index(1), Some(&content(None, 10)), marks);
             trim_history.on_commit(Index(2), Some(&content(Some(before), 0)), marks);
         };
         on_commit(true, 10);
-        assert_violates("a log is trimmed without a request or retention", || {
-            on_commit(false, 7)
-        });
+        assert_violates("a log is trimmed without a request or retention", || on_commit(false, 7));
         assert_violates("a trim beyond the end is committed", || on_commit(true, 11));
     }
 
@@ -362,23 +319,11 @@ mod tests {
         assert_eq!(check(TrimOutcome::BeyondEnd, 4, 2, 3), None);
         assert_eq!(check(TrimOutcome::NotLeader, 2, 0, 3), Some(2));
         let cases = [
-            (
-                "no committed trim starts the log at 1",
-                TrimOutcome::Done,
-                1,
-                1,
-                3,
-            ),
+            ("no committed trim starts the log at 1", TrimOutcome::Done, 1, 1, 3),
             ("a trim reply's end", TrimOutcome::Done, 2, 2, 4),
             ("trimmed to 2, asked for 3", TrimOutcome::Done, 3, 2, 3),
             ("3 is not beyond 3", TrimOutcome::BeyondEnd, 3, 2, 3),
-            (
-                "a node does not know its log",
-                TrimOutcome::UnknownLog,
-                2,
-                2,
-                3,
-            ),
+            ("a node does not know its log", TrimOutcome::UnknownLog, 2, 2, 3),
         ];
         for (message, outcome, before, first, end) in cases {
             assert_violates(message, || {

@@ -195,9 +195,7 @@ impl Caller {
         let overdue_at = overdue_at.filter(|_| is_free);
         let wake_at = is_waiting.then_some(self.send_at);
         let wake_at = wake_at.into_iter().chain(overdue_at).min();
-        wake_at
-            .unwrap_or(now.after(timeout))
-            .max(now.after(Nanos(1)))
+        wake_at.unwrap_or(now.after(timeout)).max(now.after(Nanos(1)))
     }
 
     fn send_all(&mut self, connection: &mut Connection, context: &mut Context<'_>) {
@@ -249,9 +247,7 @@ impl Caller {
 
     /// Finds the pending operation for a request id. A duplicated reply has none.
     fn find(&self, request: u64) -> Option<usize> {
-        self.pending
-            .iter()
-            .position(|pending| pending.request == Some(request))
+        self.pending.iter().position(|pending| pending.request == Some(request))
     }
 
     fn end(&mut self, at: usize, answer: Answer) {
@@ -346,10 +342,7 @@ impl Caller {
         );
         pending.texts.extend(texts(payload, from));
         if (pending.texts.len() as u64) < end {
-            assert!(
-                !payload.is_empty(),
-                "a read below the end returns no blocks"
-            );
+            assert!(!payload.is_empty(), "a read below the end returns no blocks");
             pending.request = None;
             return;
         }

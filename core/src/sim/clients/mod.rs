@@ -73,10 +73,7 @@ impl World<'_> {
     /// Adds a model client that first connects to `target`, or to a random node.
     pub(crate) fn add_client(&mut self, role: Role, target: Option<Party>) {
         let any = self.rng.below(self.swarm.node_count as u64) as usize;
-        self.start_client(AnyClient::Model(Box::new(Client::new(
-            target.unwrap_or(any),
-            role,
-        ))));
+        self.start_client(AnyClient::Model(Box::new(Client::new(target.unwrap_or(any), role))));
     }
 
     pub(crate) fn add_real_clients(&mut self) {
@@ -130,12 +127,7 @@ impl World<'_> {
 
     fn step_model(&mut self, client: usize, input: ClientInput) {
         if let ClientInput::Closed(stream) = input {
-            if self
-                .model_client(client)
-                .stream
-                .take_if(|it| *it == stream)
-                .is_none()
-            {
+            if self.model_client(client).stream.take_if(|it| *it == stream).is_none() {
                 return;
             }
             self.close(stream, Direction::Forward);
@@ -158,10 +150,7 @@ impl World<'_> {
                     assert!(before.is_none(), "a model client opens a second connection");
                 }
                 ClientEffect::Send(bytes) => {
-                    let stream = self
-                        .model_client(client)
-                        .stream
-                        .expect("the client is connected");
+                    let stream = self.model_client(client).stream.expect("the client is connected");
                     self.send(stream, Direction::Forward, bytes);
                 }
                 ClientEffect::HangUp => {
@@ -209,23 +198,14 @@ impl World<'_> {
     }
 
     fn dial_from(&mut self, client: usize, to: Party) -> StreamId {
-        self.trace.emit(
-            Lane::Client(client),
-            "client",
-            format_args!("dials node {to}"),
-        );
-        let from = End {
-            party: self.swarm.node_count + client,
-            generation: 0,
-            is_open: true,
-        };
+        self.trace.emit(Lane::Client(client), "client", format_args!("dials node {to}"));
+        let from = End { party: self.swarm.node_count + client, generation: 0, is_open: true };
         self.dial(from, to)
     }
 
     fn trace_notes(&mut self, client: usize, notes: Vec<String>) {
         for note in notes {
-            self.trace
-                .emit(Lane::Client(client), "client", format_args!("{note}"));
+            self.trace.emit(Lane::Client(client), "client", format_args!("{note}"));
         }
     }
 }

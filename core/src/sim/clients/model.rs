@@ -95,14 +95,9 @@ impl Connection {
     fn send<B: Body>(&mut self, body: &B, token: u64, sum: u32, payload: &[u8]) {
         let mut bytes = BytesMut::with_capacity(payload.len() + HEAD_SIZE);
         let size = u32::try_from(payload.len()).expect("small payloads");
-        self.writer
-            .write_with_payload(body, PayloadClaim { size, sum }, &mut bytes);
+        self.writer.write_with_payload(body, PayloadClaim { size, sum }, &mut bytes);
         if token > 0 {
-            Conditions {
-                token,
-                ..Conditions::NONE
-            }
-            .extend(&mut bytes);
+            Conditions { token, ..Conditions::NONE }.extend(&mut bytes);
         }
         bytes.extend_from_slice(payload);
         bytes.extend_from_slice(padding(payload.len()));
@@ -188,10 +183,7 @@ impl Client {
     }
 
     fn on_connected(&mut self, now: Nanos) {
-        assert!(
-            matches!(self.state, State::Dialling { .. }),
-            "connected without dialling"
-        );
+        assert!(matches!(self.state, State::Dialling { .. }), "connected without dialling");
         self.state = State::Handshake { since: now };
         let hello = Hello {
             cluster: ClusterId(0).0.to_le_bytes(),
@@ -205,15 +197,7 @@ impl Client {
 
     fn on_received(&mut self, chunk: Chunk, context: &mut Context<'_>) {
         self.has_corruption |= chunk.is_damaged;
-        let Self {
-            connection,
-            state,
-            assembler,
-            has_corruption,
-            role,
-            target,
-            ..
-        } = self;
+        let Self { connection, state, assembler, has_corruption, role, target, .. } = self;
         // The reply may have left before the node healed.
         let node = &context.nodes[*target];
         let is_recent = |at| context.now.since(at) <= context.swarm.client_patience;
@@ -276,17 +260,11 @@ impl Client {
 
     /// Resets the connection state, and pauses briefly before the next dial.
     fn hang_up(&mut self, context: &mut Context<'_>) {
-        let pause = context
-            .rng
-            .spread(Nanos::from_millis(1), Nanos::from_millis(5));
-        self.state = State::Down {
-            until: context.now.after(pause),
-        };
+        let pause = context.rng.spread(Nanos::from_millis(1), Nanos::from_millis(5));
+        self.state = State::Down { until: context.now.after(pause) };
         self.assembler = Assembler::new(TagPolicy::Learn);
         self.has_corruption = false;
-        self.connection
-            .effects
-            .retain(|effect| !matches!(effect, ClientEffect::Send(_)));
+        self.connection.effects.retain(|effect| !matches!(effect, ClientEffect::Send(_)));
         match &mut self.role {
             Role::Producer(producer) => producer.on_disconnect(context.now),
             Role::Reader(reader) => reader.on_disconnect(context.now),
@@ -324,9 +302,7 @@ impl Client {
             State::Down { until } if until > now => until,
             State::Down { .. } => {
                 self.state = State::Dialling { since: now };
-                self.connection
-                    .effects
-                    .push(ClientEffect::Dial(self.target));
+                self.connection.effects.push(ClientEffect::Dial(self.target));
                 now.after(timeout)
             }
             State::Dialling { since } | State::Handshake { since } => {

@@ -155,11 +155,7 @@ impl Producer {
             self.send_all(connection, context);
         }
         let mut wake_at = now.after(timeout);
-        if let Some(oldest) = self
-            .pending
-            .iter()
-            .find(|pending| pending.request.is_some())
-        {
+        if let Some(oldest) = self.pending.iter().find(|pending| pending.request.is_some()) {
             wake_at = wake_at.min(oldest.sent_at.after(timeout));
         }
         if self.pending.iter().any(|pending| pending.request.is_none()) {
@@ -174,10 +170,7 @@ impl Producer {
     /// Whether the window allows another append. The log deduplicates only a producer's last few appends, so
     /// the window is measured from the oldest unanswered one.
     fn has_room(&self, context: &Context<'_>) -> bool {
-        let oldest = self
-            .pending
-            .front()
-            .map_or(self.next_number, |pending| pending.number);
+        let oldest = self.pending.front().map_or(self.next_number, |pending| pending.number);
         !self.is_stopped && self.next_number - oldest < context.swarm.window
     }
 
@@ -243,9 +236,7 @@ impl Producer {
             put_record(&mut record, self.identity(), version, number, size);
             write_record(&mut payload, &record);
         }
-        context
-            .history
-            .on_append(self.identity(), sequence, record_count, version);
+        context.history.on_append(self.identity(), sequence, record_count, version);
         Pending {
             number: 0,
             sequence,
@@ -263,17 +254,8 @@ impl Producer {
 
     fn send_all(&mut self, connection: &mut Connection, context: &mut Context<'_>) {
         let (group, producer, epoch) = (self.group.0, self.id, self.epoch);
-        for pending in self
-            .pending
-            .iter_mut()
-            .filter(|pending| pending.request.is_none())
-        {
-            let Pending {
-                sequence,
-                record_count,
-                sum,
-                ..
-            } = *pending;
+        for pending in self.pending.iter_mut().filter(|pending| pending.request.is_none()) {
+            let Pending { sequence, record_count, sum, .. } = *pending;
             let body = |request| Append {
                 request,
                 producer,
@@ -301,19 +283,14 @@ impl Producer {
         context: &mut Context<'_>,
     ) {
         let request = reply.request.to_native();
-        let found = self
-            .pending
-            .iter()
-            .position(|pending| pending.request == Some(request));
+        let found = self.pending.iter().position(|pending| pending.request == Some(request));
         let Some(at) = found else {
             return self.on_duplicate_reply(reply, context);
         };
         match Outcome::from_code(reply.outcome).expect("a known outcome") {
             Outcome::Committed => {
                 let (sequence, offset) = (self.pending[at].sequence, reply.offset.to_native());
-                connection.note(context, || {
-                    format!("append {sequence} is committed at {offset}")
-                });
+                connection.note(context, || format!("append {sequence} is committed at {offset}"));
                 self.on_committed(at, offset, context);
             }
             Outcome::Unknown => {
@@ -354,14 +331,11 @@ impl Producer {
             self.acked.pop_front();
         }
         let request = pending.request.expect("it was found by its request id");
-        self.acked
-            .push_back((request, self.identity(), pending.sequence));
+        self.acked.push_back((request, self.identity(), pending.sequence));
         let committed = context.oracle.committed(self.position);
         let identity = self.identity();
         let sequence = pending.sequence;
-        let again = context
-            .history
-            .on_acked(self.position, identity, sequence, offset, committed);
+        let again = context.history.on_acked(self.position, identity, sequence, offset, committed);
         assert!(!again, "a pending append was already acknowledged");
         context.marks.acked += 1;
         self.fresh_acked |= sequence >= self.fresh_from;
@@ -377,9 +351,7 @@ impl Producer {
         let reason = NotCommittedReason::from_code(reply.reason).expect("a known reason");
         context.marks.refused += 1;
         let sequence = self.pending[at].sequence;
-        connection.note(context, || {
-            format!("append {sequence} is refused: {reason}")
-        });
+        connection.note(context, || format!("append {sequence} is refused: {reason}"));
         self.pending[at].request = None;
         let leader = reply.leader.to_native();
         match reason {
@@ -421,23 +393,15 @@ impl Producer {
                 self.begin_epoch();
                 self.fresh_from = 0;
             }
-            reason => panic!(
-                "{:?} {} is refused: {reason}",
-                self.identity(),
-                self.pending[at].sequence
-            ),
+            reason => {
+                panic!("{:?} {} is refused: {reason}", self.identity(), self.pending[at].sequence)
+            }
         }
     }
 
     /// May replace an append that no replica can have by different records with the same sequence number.
     fn maybe_replace(&mut self, at: usize, context: &mut Context<'_>) {
-        let Pending {
-            sequence,
-            record_count,
-            version,
-            is_absent,
-            ..
-        } = self.pending[at];
+        let Pending { sequence, record_count, version, is_absent, .. } = self.pending[at];
         let is_safe = is_absent && !context.swarm.client_faults;
         if is_safe && context.rng.per_mille(context.swarm.replace_per_mille) {
             context.marks.replaced += 1;
@@ -453,9 +417,7 @@ impl Producer {
         if leader != 0 {
             connection.redirect(leader);
         }
-        let pause = context
-            .rng
-            .spread(Nanos::from_micros(200), Nanos::from_millis(3));
+        let pause = context.rng.spread(Nanos::from_micros(200), Nanos::from_millis(3));
         self.resend_at = context.now.after(pause);
     }
 }

@@ -62,10 +62,7 @@ impl Reader {
 
     /// A reader of one whole replica.
     pub(crate) fn auditor(group: GroupId, position: usize) -> Self {
-        Self {
-            audit: Some(Audit::new(position)),
-            ..Self::new(group, position)
-        }
+        Self { audit: Some(Audit::new(position)), ..Self::new(group, position) }
     }
 
     pub(crate) fn is_audit(&self) -> bool {
@@ -170,9 +167,7 @@ impl Reader {
             pending.wait = Nanos(rng.pick(&[0, 0, 2_000_000, 20_000_000]));
             size_max = rng.pick(&[0, 1_000, 20_000, 200_000]);
         }
-        let Request {
-            from, mode, wait, ..
-        } = pending;
+        let Request { from, mode, wait, .. } = pending;
         let wait_us = (wait.0 / 1000) as u32;
         let mode = match mode {
             ReadMode::Linearizable if !pending.requested_at.is_multiple_of(4) => LEASE_READ_MODE,
@@ -225,9 +220,8 @@ impl Reader {
         connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
-        let Some(pending) = self
-            .pending
-            .filter(|pending| pending.request == reply.request.to_native())
+        let Some(pending) =
+            self.pending.filter(|pending| pending.request == reply.request.to_native())
         else {
             return;
         };
@@ -273,10 +267,7 @@ impl Reader {
                     }
                     None => check_blocks(self.group.0, pending.from, payload, committed),
                 };
-                assert!(
-                    seen <= end || payload.is_empty(),
-                    "a read returns blocks beyond the end"
-                );
+                assert!(seen <= end || payload.is_empty(), "a read returns blocks beyond the end");
                 assert!(
                     !payload.is_empty() || end == pending.from,
                     "a read below the end returns no blocks"
@@ -306,11 +297,7 @@ impl Reader {
                 self.cursor = self.cursor.min(end);
             }
             FetchOutcome::Trimmed => {
-                assert!(
-                    first > pending.from,
-                    "{} is not below {first}",
-                    pending.from
-                );
+                assert!(first > pending.from, "{} is not below {first}", pending.from);
                 assert!(first >= self.start_seen, "a log's start offset decreases");
                 assert!(
                     trim_history.is_start(first),
@@ -334,19 +321,15 @@ impl Reader {
                     connection.redirect(0);
                 }
             }
-            outcome => panic!(
-                "a read of log {} from {} fails: {outcome}",
-                self.group, pending.from
-            ),
+            outcome => {
+                panic!("a read of log {} from {} fails: {outcome}", self.group, pending.from)
+            }
         }
     }
 
     fn check_end(&mut self, pending: &Request, end: u64, context: &mut Context<'_>) {
         let seen = std::mem::replace(&mut self.end_seen, end);
-        assert!(
-            end >= seen,
-            "a connection's end offset decreases: {end} after {seen}"
-        );
+        assert!(end >= seen, "a connection's end offset decreases: {end} after {seen}");
         let committed = context.oracle.committed(self.position);
         context.history.on_end_seen(self.position, end, committed);
         if pending.mode == ReadMode::Linearizable {
@@ -354,10 +337,7 @@ impl Reader {
             context.history.on_end(self.position, end, requested_at);
             context.marks.reads_linearizable += 1;
             let known = pending.known_end;
-            assert!(
-                end >= known,
-                "a linearizable read returns end {end} after {known} was known"
-            );
+            assert!(end >= known, "a linearizable read returns end {end} after {known} was known");
         }
     }
 }

@@ -183,19 +183,14 @@ impl RealClient {
     /// Passes one input to the client, then submits the requests that are due.
     pub(super) fn step(&mut self, input: ClientInput, context: &mut Context<'_>) {
         let now = context.now;
-        let connection_of = |stream| {
-            self.links
-                .iter()
-                .find(|(_, it)| it.stream == stream)
-                .map(|(id, _)| *id)
-        };
+        let connection_of =
+            |stream| self.links.iter().find(|(_, it)| it.stream == stream).map(|(id, _)| *id);
         match input {
             ClientInput::Tick => self.client.step(now, Input::Tick, &mut self.effects),
             ClientInput::Connected(stream) => {
                 let connection = connection_of(stream).expect("the client dialled it");
                 self.client.on_progress(now, connection);
-                self.client
-                    .step(now, Input::Connected { connection }, &mut self.effects);
+                self.client.step(now, Input::Connected { connection }, &mut self.effects);
             }
             ClientInput::Received(stream, chunk) => {
                 let connection = connection_of(stream).expect("its end is open");
@@ -219,10 +214,7 @@ impl RealClient {
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let append_at = self.may_append().then_some(self.append_at);
         let read_at = self.may_read().then_some(self.read_at);
-        [self.client.deadline(), append_at, read_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.client.deadline(), append_at, read_at].into_iter().flatten().min()
     }
 
     fn may_append(&self) -> bool {
@@ -235,11 +227,7 @@ impl RealClient {
 
     fn on_received(&mut self, connection: ConnectionId, chunk: Chunk, context: &mut Context<'_>) {
         self.has_corruption |= chunk.is_damaged;
-        let assembler = &mut self
-            .links
-            .get_mut(&connection)
-            .expect("found above")
-            .assembler;
+        let assembler = &mut self.links.get_mut(&connection).expect("found above").assembler;
         assembler.push(chunk.bytes);
         for frame_count in 0.. {
             match assembler.next_any() {
@@ -257,10 +245,7 @@ impl RealClient {
                     break;
                 }
                 Err(refusal) => {
-                    assert!(
-                        self.has_corruption,
-                        "a node sent an invalid frame: {refusal}"
-                    );
+                    assert!(self.has_corruption, "a node sent an invalid frame: {refusal}");
                     context.marks.corruptions_refused += 1;
                     return self.on_closed(context.now, connection, LinkFault::Garbled(refusal));
                 }
@@ -270,10 +255,8 @@ impl RealClient {
     }
 
     fn on_closed(&mut self, now: Nanos, connection: ConnectionId, fault: LinkFault) {
-        self.ended
-            .extend(self.links.remove(&connection).map(|link| link.stream));
-        self.client
-            .step(now, Input::Closed { connection, fault }, &mut self.effects);
+        self.ended.extend(self.links.remove(&connection).map(|link| link.stream));
+        self.client.step(now, Input::Closed { connection, fault }, &mut self.effects);
     }
 
     fn append(&mut self, context: &mut Context<'_>) {
@@ -288,11 +271,7 @@ impl RealClient {
         self.next_record += count;
         self.pending.insert(token, count);
         let every = context.swarm.append_every;
-        let every = if token < FULL_RATE_RECORD_COUNT {
-            every
-        } else {
-            every.max(SLOW_PAUSE)
-        };
+        let every = if token < FULL_RATE_RECORD_COUNT { every } else { every.max(SLOW_PAUSE) };
         self.append_at = context.now.after(context.rng.about(every));
         let input = Input::Append {
             group: self.group,
@@ -311,22 +290,11 @@ impl RealClient {
             from: Offset(if rng.one_in(4) { any } else { self.cursor }),
             size_max: rng.pick(&[0, 1_000, 20_000]),
             wait: Nanos::from_millis(rng.pick(&[0, 0, 20])),
-            mode: rng.pick(&[
-                ReadMode::Committed,
-                ReadMode::Linearizable,
-                ReadMode::AnyReplica,
-            ]),
+            mode: rng.pick(&[ReadMode::Committed, ReadMode::Linearizable, ReadMode::AnyReplica]),
         };
         self.read_count += 1;
-        self.read = Some(Read {
-            request,
-            requested_at: context.history.tick(),
-        });
-        let input = Input::Fetch {
-            group: self.group,
-            token: self.read_count,
-            request,
-        };
+        self.read = Some(Read { request, requested_at: context.history.tick() });
+        let input = Input::Fetch { group: self.group, token: self.read_count, request };
         self.client.step(context.now, input, &mut self.effects);
     }
 
@@ -337,10 +305,7 @@ impl RealClient {
         }
         loop {
             match self.effects.take_next()? {
-                Effect::Connect {
-                    connection,
-                    address,
-                } => {
+                Effect::Connect { connection, address } => {
                     let node =
                         (0..context.nodes.len()).find(|node| voter(*node).address == address);
                     return Some(NetworkAction::Dial(
@@ -348,11 +313,7 @@ impl RealClient {
                         node.expect("the address of a node"),
                     ));
                 }
-                Effect::Send {
-                    connection,
-                    head,
-                    payload,
-                } => {
+                Effect::Send { connection, head, payload } => {
                     let frame = Bytes::from([vec![head], payload].concat().concat());
                     self.record_attempt(&frame, context);
                     if let Some(link) = self.links.get(&connection) {
@@ -383,28 +344,17 @@ impl RealClient {
         let Ok(Message::Append(append)) = frame.message() else {
             return;
         };
-        let (payload, count) = (
-            frame.payload().contiguous(),
-            append.record_count.to_native(),
-        );
-        let first = records(&payload, count)
-            .ok()
-            .and_then(|mut records| records.next());
+        let (payload, count) = (frame.payload().contiguous(), append.record_count.to_native());
+        let first = records(&payload, count).ok().and_then(|mut records| records.next());
         let first = record_number(first.expect("the client sends valid records"));
         let identity = (append.producer.to_native(), append.epoch.to_native());
-        context
-            .history
-            .on_attempt(identity, append.sequence.to_native(), count, first);
+        context.history.on_attempt(identity, append.sequence.to_native(), count, first);
     }
 
     fn on_appended(&mut self, token: u64, outcome: Outcome, context: &mut Context<'_>) {
-        let count = self
-            .pending
-            .remove(&token)
-            .expect("an append has a second outcome");
+        let count = self.pending.remove(&token).expect("an append has a second outcome");
         if context.is_traced {
-            self.notes
-                .push(format!("real client: record {token} is {outcome}"));
+            self.notes.push(format!("real client: record {token} is {outcome}"));
         }
         let committed = context.oracle.committed(self.position);
         context.history.on_outcome(
@@ -431,20 +381,14 @@ impl RealClient {
         context: &mut Context<'_>,
     ) {
         let read = self.read.take().filter(|_| token == self.read_count);
-        let Read {
-            request,
-            requested_at,
-        } = read.expect("a read has a second result");
+        let Read { request, requested_at } = read.expect("a read has a second result");
         let FetchRequest { from, mode, .. } = request;
-        self.read_at = context
-            .now
-            .after(context.rng.about(context.swarm.read_every));
+        self.read_at = context.now.after(context.rng.about(context.swarm.read_every));
         if context.is_traced {
-            let result = result.as_ref().map_or_else(AskError::to_string, |it| {
-                format!("ok, the end is {}", it.end_offset)
-            });
-            self.notes
-                .push(format!("real client: {mode} read from {from}: {result}"));
+            let result = result
+                .as_ref()
+                .map_or_else(AskError::to_string, |it| format!("ok, the end is {}", it.end_offset));
+            self.notes.push(format!("real client: {mode} read from {from}: {result}"));
         }
         let committed = context.oracle.committed(self.position);
         let end = match result {
@@ -471,17 +415,10 @@ impl RealClient {
             }
             Err(AskError::Trimmed { first_offset }) => {
                 assert!(from < first_offset, "{from} is not below {first_offset}");
-                let is_start = context
-                    .oracle
-                    .trim_history(self.position)
-                    .is_start(first_offset.0);
-                assert!(
-                    is_start,
-                    "no committed trim starts the log at {first_offset}"
-                );
+                let is_start = context.oracle.trim_history(self.position).is_start(first_offset.0);
+                assert!(is_start, "no committed trim starts the log at {first_offset}");
                 self.overtaken_count += u32::from(self.cursor < first_offset.0);
-                self.awaited_read
-                    .take_if(|_| self.overtaken_count >= OVERTAKEN_COUNT_MAX);
+                self.awaited_read.take_if(|_| self.overtaken_count >= OVERTAKEN_COUNT_MAX);
                 self.cursor = first_offset.0;
                 return;
             }

@@ -98,20 +98,12 @@ impl Tokens {
         }
         while self.now.after(STEP) <= now {
             self.now = self.now.after(STEP);
-            while let Some(due) = self
-                .in_flight
-                .first_entry()
-                .filter(|it| *it.key() <= self.now)
-            {
+            while let Some(due) = self.in_flight.first_entry().filter(|it| *it.key() <= self.now) {
                 let (party, sent_at, message) = due.remove();
                 self.deliver(party, sent_at, message);
             }
             (0..PARTY_COUNT).for_each(|party| self.act(party));
-            if self
-                .parties
-                .iter()
-                .any(|it| it.holds(self.now) && it.token < self.newest)
-            {
+            if self.parties.iter().any(|it| it.holds(self.now) && it.token < self.newest) {
                 assert!(
                     self.drift_percent > DRIFT_PERCENT_MAX,
                     "lease tenures overlap within the drift bound"
@@ -136,15 +128,10 @@ impl Tokens {
                 let is_acquire = matches!(command, Command::Acquire { .. });
                 let before = self.leases.get(NAME).map(|it| (it.claim, it.token));
                 let answer = self.leases.apply(command);
-                if let Some(lease) = self
-                    .leases
-                    .get(NAME)
-                    .filter(|it| before != Some((it.claim, it.token)))
+                if let Some(lease) =
+                    self.leases.get(NAME).filter(|it| before != Some((it.claim, it.token)))
                 {
-                    assert!(
-                        lease.token > self.newest,
-                        "a fencing token did not increase"
-                    );
+                    assert!(lease.token > self.newest, "a fencing token did not increase");
                     self.newest = lease.token;
                 }
                 if is_acquire {
@@ -175,10 +162,7 @@ impl Tokens {
         let command =
             if party.tenure.is_some() && (!party.holds(self.now) || self.rng.one_in(1_000)) {
                 (party.tenure, party.claim) = (None, claim + PARTY_COUNT as u64);
-                Some(Command::Release {
-                    name,
-                    owner: Owner::Claim(claim),
-                })
+                Some(Command::Release { name, owner: Owner::Claim(claim) })
             } else if party.acquire_at <= now {
                 party.acquire_at = now.after(Nanos::from_millis(TTL_MS / 4));
                 Some(Command::Acquire {
@@ -207,10 +191,7 @@ mod tests {
             let mut tokens = Tokens::new(seed);
             tokens.advance(Nanos::from_millis(20_000), true);
             assert!(tokens.newest > 20);
-            assert_eq!(
-                tokens.overlap_count > 0,
-                tokens.drift_percent > DRIFT_PERCENT_MAX
-            );
+            assert_eq!(tokens.overlap_count > 0, tokens.drift_percent > DRIFT_PERCENT_MAX);
         }
     }
 }

@@ -160,18 +160,14 @@ impl World<'_> {
         let machine = &mut self.nodes[node];
         machine.is_misread |= !machine.is_damaged;
         machine.is_damaged = true;
-        self.trace
-            .emit(Lane::Node(node), "damage", format_args!("{why}"));
+        self.trace.emit(Lane::Node(node), "damage", format_args!("{why}"));
     }
 
     /// Corrupts a random durable write batch. Returns false if none is eligible.
     pub(crate) fn damage_batch(&mut self, node: Party, rng: &mut Rng) -> bool {
         let ledger = &self.oracle.ledgers[node];
-        let extents = if self.swarm.damage_last {
-            ledger.unconfirmed()
-        } else {
-            ledger.confirmed()
-        };
+        let extents =
+            if self.swarm.damage_last { ledger.unconfirmed() } else { ledger.confirmed() };
         if extents.is_empty() {
             return false;
         }
@@ -190,9 +186,7 @@ impl World<'_> {
         machine.is_damaged = true;
         machine.is_misread = false;
         let source = Source::Journal { slot };
-        let how = machine
-            .disk
-            .damage(Target::File(source), position, size, rng);
+        let how = machine.disk.damage(Target::File(source), position, size, rng);
         self.marks.damages += 1;
         let text = format_args!("{how} in the {which} at {lsn} of {size} bytes");
         self.trace.emit(Lane::Node(node), "damage", text);
@@ -302,11 +296,7 @@ impl World<'_> {
             machine.has_latent_damage = false;
             machine.is_misread = false;
             self.marks.damages_healed += 1;
-            self.trace.emit(
-                Lane::Node(node),
-                "healed",
-                format_args!("no replica is unsure"),
-            );
+            self.trace.emit(Lane::Node(node), "healed", format_args!("no replica is unsure"));
         }
     }
 
@@ -340,16 +330,8 @@ impl World<'_> {
             }
         }
         let power = !is_error && rng.per_mille(swarm.power_per_mille);
-        let text = if is_error {
-            "fails"
-        } else {
-            "precedes a crash"
-        };
-        self.trace.emit(
-            Lane::Node(node),
-            "disk",
-            format_args!("a read or write {text}"),
-        );
+        let text = if is_error { "fails" } else { "precedes a crash" };
+        self.trace.emit(Lane::Node(node), "disk", format_args!("a read or write {text}"));
         self.crash(node, power);
         true
     }

@@ -33,11 +33,7 @@ pub(crate) fn run(world: &mut World<'_>) {
     (swarm.record_count_max, swarm.record_size_max) = (20, 2_000);
     swarm.append_every = Nanos::from_millis(5);
     world.resume_clients(true);
-    wait_for(
-        world,
-        QUOTA_SPAN,
-        Phase::Quota(world.marks.acked + APPEND_COUNT),
-    );
+    wait_for(world, QUOTA_SPAN, Phase::Quota(world.marks.acked + APPEND_COUNT));
     expect_acks(world);
     wait_for(world, ACK_SPAN, Phase::Acks);
     stop_clients(world);

@@ -57,13 +57,7 @@ impl World<'_> {
 
     /// Swaps the halves and corrupts the shared node's disk.
     pub(crate) fn on_second_partition(&mut self, fault: LastReplica) {
-        let LastReplica {
-            shared,
-            from,
-            blocked,
-            next,
-            mut rng,
-        } = fault;
+        let LastReplica { shared, from, blocked, next, mut rng } = fault;
         self.unblock_links(&blocked);
         let blocked = self.links_to(&next);
         self.block_links(&blocked);
@@ -94,9 +88,8 @@ impl World<'_> {
             let process = self.nodes[*node].process.as_ref();
             process.is_some_and(|process| process.shard.rafts().any(Raft::is_leader))
         };
-        let mut others: Vec<Party> = (0..self.swarm.node_count)
-            .filter(|node| *node != shared)
-            .collect();
+        let mut others: Vec<Party> =
+            (0..self.swarm.node_count).filter(|node| *node != shared).collect();
         for at in (1..others.len()).rev() {
             others.swap(at, rng.below(at as u64 + 1) as usize);
         }
@@ -109,9 +102,7 @@ impl World<'_> {
     fn links_to(&self, away: &[Party]) -> Vec<(Party, Party)> {
         let rest = (0..self.swarm.node_count).filter(|node| !away.contains(node));
         let pairs = rest.flat_map(|node| away.iter().map(move |other| (node, *other)));
-        pairs
-            .flat_map(|(node, other)| [(node, other), (other, node)])
-            .collect()
+        pairs.flat_map(|(node, other)| [(node, other), (other, node)]).collect()
     }
 
     /// Long enough for some appends. Twice this allows an election among newly started nodes.

@@ -28,9 +28,7 @@ impl World<'_> {
         } else {
             for id in self.network.of_party(node) {
                 for direction in [Direction::Forward, Direction::Reverse] {
-                    let sent = self
-                        .network
-                        .end(self.now, id, direction, true, &self.swarm, rng);
+                    let sent = self.network.end(self.now, id, direction, true, &self.swarm, rng);
                     self.schedule_delivery(id, direction, sent);
                 }
             }
@@ -69,9 +67,7 @@ mod tests {
             run(&swarm(*seed), None)
                 .is_err_and(|failure| failure.invariant.contains("durable votes"))
         };
-        let seed = (0..500)
-            .find(breaks_election)
-            .expect("the simulator finds the bug");
+        let seed = (0..500).find(breaks_election).expect("the simulator finds the bug");
         inject(None);
         let report = run(&swarm(seed), None).unwrap();
         assert!(report.marks.links_refused > 0, "seed {seed}");

@@ -95,10 +95,7 @@ impl World<'_> {
     /// Schedules the end of a lasting fault.
     pub(crate) fn schedule_undo(&mut self, span: Nanos, undo: Undo) {
         let burst_epoch = self.burst_epoch;
-        self.schedule(
-            self.now.after(span),
-            Event::Undo(Box::new((burst_epoch, undo))),
-        );
+        self.schedule(self.now.after(span), Event::Undo(Box::new((burst_epoch, undo))));
     }
 
     pub(crate) fn on_undo(&mut self, burst_epoch: u32, undo: Undo) {
@@ -132,14 +129,9 @@ impl World<'_> {
         self.in_burst = false;
         self.burst_epoch += 1;
         self.swarm.disable_faults();
-        self.trace
-            .emit(Lane::World, "calm", format_args!("faults end"));
+        self.trace.emit(Lane::World, "calm", format_args!("faults end"));
         self.network.heal();
-        let Swarm {
-            delay,
-            delay_spread,
-            ..
-        } = self.swarm;
+        let Swarm { delay, delay_spread, .. } = self.swarm;
         let latest = self.now.after(delay).after(delay_spread);
         for (id, direction, sent) in self.network.expedite(latest) {
             self.schedule_delivery(id, direction, sent);

@@ -23,9 +23,7 @@ impl World<'_> {
     pub(crate) fn block_links(&mut self, blocked: &[(Party, Party)]) {
         let node_count = self.swarm.node_count;
         let is_node = |party: &Party| *party < node_count;
-        let nodes = blocked
-            .iter()
-            .filter(|(from, to)| is_node(from) && is_node(to));
+        let nodes = blocked.iter().filter(|(from, to)| is_node(from) && is_node(to));
         if self.trace.has_sink() {
             let nodes: Vec<_> = nodes.collect();
             let text = format_args!("blocked: {nodes:?}");
@@ -108,10 +106,8 @@ impl World<'_> {
     pub(crate) fn graph(&mut self, rng: &mut Rng) {
         let node_count = self.swarm.node_count;
         let ways = (0..node_count).flat_map(|from| (0..node_count).map(move |to| (from, to)));
-        let blocked: Vec<_> = ways
-            .filter(|(from, to)| from != to)
-            .filter(|_| rng.one_in(2))
-            .collect();
+        let blocked: Vec<_> =
+            ways.filter(|(from, to)| from != to).filter(|_| rng.one_in(2)).collect();
         self.marks.graphs += 1;
         self.block_temporarily(blocked, rng);
     }
@@ -164,8 +160,7 @@ impl World<'_> {
         let node = self.any_node(rng);
         let size = rng.between(1_000, 100_000);
         self.marks.slow_receivers += 1;
-        self.network
-            .slow_down(node, Nanos(self.swarm.election_timeout().0 / size));
+        self.network.slow_down(node, Nanos(self.swarm.election_timeout().0 / size));
         let span = rng.about(self.swarm.partition_span);
         self.schedule_undo(span, Undo::Receiver(node));
     }
@@ -187,9 +182,7 @@ impl World<'_> {
         }
         self.marks.links_lost += 1;
         for direction in [Direction::Forward, Direction::Reverse] {
-            let sent = self
-                .network
-                .end(self.now, id, direction, true, &self.swarm, &mut self.rng);
+            let sent = self.network.end(self.now, id, direction, true, &self.swarm, &mut self.rng);
             self.schedule_delivery(id, direction, sent);
         }
     }

@@ -63,20 +63,14 @@ impl Operator {
         let entry = self.catalog.entry(self.entry_count, UnixSeconds(0), action);
         self.catalog.apply(entry).expect("a fresh plan applies");
         let topology = self.catalog.topology();
-        self.revisions
-            .entry(topology.revision)
-            .or_insert_with(|| Arc::new(topology.clone()));
+        self.revisions.entry(topology.revision).or_insert_with(|| Arc::new(topology.clone()));
     }
 
     fn choose(&mut self, group_max: usize) -> Option<Change> {
         let (topology, rng) = (self.catalog.topology(), &mut self.rng);
         let nodes: Vec<_> = topology.nodes.keys().copied().collect();
         let [node, other] = [(); 2].map(|()| rng.pick(&nodes).to_string());
-        let logs: Vec<_> = topology
-            .logs
-            .range(GroupId(1)..)
-            .map(|(_, log)| &log.name)
-            .collect();
+        let logs: Vec<_> = topology.logs.range(GroupId(1)..).map(|(_, log)| &log.name).collect();
         let least = if self.allows_small { 1 } else { 3 };
         let options =
             LogOptions::default().replicas(rng.between(least, nodes.len() as u64) as usize);
@@ -90,10 +84,7 @@ impl Operator {
             7 => Change::BalanceReplicas,
             8..=10 => Change::AddMembers(vec![node]),
             11 => Change::RemoveMembers(vec![node]),
-            12..=14 => Change::ReplaceMember {
-                old: node,
-                new: other,
-            },
+            12..=14 => Change::ReplaceMember { old: node, new: other },
             _ => Change::AlterLogs(vec![rng.pick(&logs).clone()], options),
         })
     }
@@ -107,21 +98,15 @@ impl World<'_> {
             && (self.nodes.len() == 3 || rng.one_in(2));
         self.founder_count = rng.pick(&[3, 3, self.nodes.len()]);
         let config = node::config(0, self.founder_count, &self.groups, 0);
-        let mut catalog = Catalog::founding(Topology::fixed(
-            &config.voters,
-            &config.logs,
-            &self.placement,
-        ));
+        let mut catalog =
+            Catalog::founding(Topology::fixed(&config.voters, &config.logs, &self.placement));
         catalog.enable();
         if self.swarm.seed % 16 == 8 {
             self.history.tokens = Some(Tokens::new(self.swarm.seed));
         }
         let founding = Arc::new(catalog.topology().clone());
-        self.nodes
-            .iter_mut()
-            .for_each(|node| node.topology = Some(Arc::clone(&founding)));
-        self.oracle
-            .add_log(CATALOG, &founding.logs[&CATALOG].founders);
+        self.nodes.iter_mut().for_each(|node| node.topology = Some(Arc::clone(&founding)));
+        self.oracle.add_log(CATALOG, &founding.logs[&CATALOG].founders);
         for group in &self.groups {
             self.oracle.add_log(*group, &founding.logs[group].founders);
         }
@@ -145,10 +130,7 @@ impl World<'_> {
         }
         // The uncommitted blocks of one more log must fit the journal.
         let (count, shape) = (self.groups.len() as u64, &mut self.burst_swarm.shape);
-        let (size, run) = (
-            &mut shape.bounds.undecided_size_full,
-            shape.ring.run_size as u64,
-        );
+        let (size, run) = (&mut shape.bounds.undecided_size_full, shape.ring.run_size as u64);
         *size = (*size + run) * count / (count + 1) - run;
         // These expect that any majority of the nodes can serve every log.
         (self.burst_swarm.calm_stop, self.burst_swarm.minority_late) = (false, false);
@@ -163,9 +145,7 @@ impl World<'_> {
         if let Some(operator) = &mut self.operator
             && !std::mem::replace(&mut operator.is_scheduled, true)
         {
-            let pause = operator
-                .rng
-                .about(Nanos(self.swarm.election_timeout().0 / 10));
+            let pause = operator.rng.about(Nanos(self.swarm.election_timeout().0 / 10));
             self.schedule(self.now.after(pause), Event::Operate);
         }
     }
@@ -173,11 +153,7 @@ impl World<'_> {
     pub(crate) fn operate(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.sync_catalog(node));
         // The journal has room for one more log, which may be the restored one.
-        let new_count = if self.services.is_some() {
-            0
-        } else {
-            NEW_LOG_COUNT
-        };
+        let new_count = if self.services.is_some() { 0 } else { NEW_LOG_COUNT };
         let (in_burst, group_max) = (self.in_burst, self.groups.len() + new_count);
         let operator = self.operator();
         operator.is_scheduled = false;
@@ -198,13 +174,7 @@ impl World<'_> {
     fn maybe_revoke(&mut self) {
         if self.swarm.seed % 7 == 3 && self.operator().rng.one_in(4) {
             let (user, grants) = (String::from("user"), vec![Grant::cluster(Right::Read)]);
-            for change in [
-                Change::Grant {
-                    user: user.clone(),
-                    grants,
-                },
-                Change::DeleteUser(user),
-            ] {
+            for change in [Change::Grant { user: user.clone(), grants }, Change::DeleteUser(user)] {
                 assert!(self.try_change(&change), "a change of users is refused");
             }
         }
@@ -216,10 +186,7 @@ impl World<'_> {
             let revision = Some(operator.topology().revision);
             let has_applied = |node: &Node| {
                 node.is_permanently_down
-                    || node
-                        .process
-                        .as_ref()
-                        .is_some_and(|it| it.reports.applied == revision)
+                    || node.process.as_ref().is_some_and(|it| it.reports.applied == revision)
             };
             operator.catalog.is_settled()
                 && operator.lost.is_none()
@@ -236,18 +203,13 @@ impl World<'_> {
             return;
         };
         if self.in_burst && operator.rng.one_in(200) {
-            operator.cut_until[node] = self
-                .now
-                .after(operator.rng.about(self.swarm.partition_span));
+            operator.cut_until[node] =
+                self.now.after(operator.rng.about(self.swarm.partition_span));
         }
         if self.in_burst && (self.now < operator.cut_until[node] || operator.rng.one_in(3)) {
             return;
         }
-        let Reports {
-            unsent,
-            applied,
-            settled,
-        } = &mut process.reports;
+        let Reports { unsent, applied, settled } = &mut process.reports;
         for report in unsent.drain(..) {
             match report {
                 Report::Applied(revision) => *applied = Some(revision),
@@ -263,19 +225,12 @@ impl World<'_> {
             });
         }
         let known = machine.topology.as_ref().map_or(0, |it| it.revision);
-        let later: Vec<_> = operator
-            .revisions
-            .range(known + 1..)
-            .map(|(_, it)| it)
-            .collect();
+        let later: Vec<_> = operator.revisions.range(known + 1..).map(|(_, it)| it).collect();
         let Some(&latest) = later.last() else {
             return;
         };
-        let next = Arc::clone(if operator.rng.one_in(3) {
-            operator.rng.pick(&later)
-        } else {
-            latest
-        });
+        let next =
+            Arc::clone(if operator.rng.one_in(3) { operator.rng.pick(&later) } else { latest });
         machine.topology = Some(Arc::clone(&next));
         let generation = machine.generation;
         self.arrive(node, generation, Arrival::Topology(next));
@@ -329,8 +284,7 @@ impl World<'_> {
             operator.lost = Some((old, false));
         }
         self.stop(node, false);
-        self.trace
-            .emit(Lane::Node(node), "wiped", format_args!("was node {old}"));
+        self.trace.emit(Lane::Node(node), "wiped", format_args!("was node {old}"));
         let id = node::next_id(old);
         self.oracle.on_wiped(node, id, self.swarm.shape.ring);
         self.nodes[node] = Node {
@@ -363,10 +317,9 @@ impl World<'_> {
             if !is_started {
                 self.try_change(&Change::Cancel(running));
             }
-        } else if self.try_change(&Change::ReplaceMember {
-            old: old.to_string(),
-            new: new.to_string(),
-        }) || self.try_change(&Change::RemoveMembers(vec![old.to_string()]))
+        } else if self
+            .try_change(&Change::ReplaceMember { old: old.to_string(), new: new.to_string() })
+            || self.try_change(&Change::RemoveMembers(vec![old.to_string()]))
         {
             self.operator().lost = Some((old, true));
         }
@@ -377,10 +330,8 @@ impl World<'_> {
         let Some(topology) = self.operator.as_ref().map(Operator::topology) else {
             return;
         };
-        for (machine, process) in self
-            .nodes
-            .iter()
-            .filter_map(|it| Some((it, it.process.as_ref()?)))
+        for (machine, process) in
+            self.nodes.iter().filter_map(|it| Some((it, it.process.as_ref()?)))
         {
             let held: BTreeMap<_, _> = topology
                 .logs_of(machine.id, self.shard)

@@ -52,8 +52,7 @@ impl World<'_> {
         }
         process.stop_by = Some(self.now.after(STOP_TIMEOUT));
         self.marks.stops += 1;
-        self.trace
-            .emit(Lane::Node(node), "stop", format_args!("requested"));
+        self.trace.emit(Lane::Node(node), "stop", format_args!("requested"));
         self.arrive(node, generation, Arrival::Stop);
         true
     }
@@ -73,11 +72,8 @@ impl World<'_> {
             return self.schedule_turn(node, until);
         }
         self.end_process(node, Ending::Stopped);
-        let restart = if self.in_burst {
-            self.rng.about(self.swarm.restart_span)
-        } else {
-            Nanos(0)
-        };
+        let restart =
+            if self.in_burst { self.rng.about(self.swarm.restart_span) } else { Nanos(0) };
         self.schedule(now.after(restart), Event::Start { node });
     }
 

@@ -4,12 +4,8 @@ use crate::id::Nanos;
 use crate::shard::Shape;
 
 /// Units of time, longest first, in nanoseconds.
-const TIME_UNITS: [(&str, u64); 4] = [
-    ("s", 1_000_000_000),
-    ("ms", 1_000_000),
-    ("us", 1_000),
-    ("ns", 1),
-];
+const TIME_UNITS: [(&str, u64); 4] =
+    [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000), ("ns", 1)];
 
 /// Units of size, largest first, in bytes.
 const SIZE_UNITS: [(&str, u64); 3] = [("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -40,10 +36,8 @@ impl DisplayValue for bool {
 impl DisplayValue for Nanos {
     fn display(&self) -> String {
         // Use the largest unit that fits, and keep all significant digits.
-        let (name, scale) = TIME_UNITS
-            .into_iter()
-            .find(|(_, scale)| self.0 >= *scale)
-            .unwrap_or(("ns", 1));
+        let (name, scale) =
+            TIME_UNITS.into_iter().find(|(_, scale)| self.0 >= *scale).unwrap_or(("ns", 1));
         let (whole, rest) = (self.0 / scale, self.0 % scale);
         if rest == 0 {
             return format!("{whole} {name}");
@@ -125,12 +119,8 @@ mod tests {
 
     #[test]
     fn sizes_are_exact() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (513, "513 B"),
-            (72 << 10, "72 KiB"),
-            (4 << 20, "4 MiB"),
-        ] {
+        for (bytes, text) in [(0, "0 B"), (513, "513 B"), (72 << 10, "72 KiB"), (4 << 20, "4 MiB")]
+        {
             assert_eq!(size(bytes), text);
         }
     }

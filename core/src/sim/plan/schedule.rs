@@ -133,19 +133,10 @@ pub(crate) fn bursts(swarm: &Swarm) -> Vec<Burst> {
             let Some(kind) = kind_of(swarm, choice) else {
                 continue;
             };
-            faults.push(Planned {
-                number,
-                at,
-                kind,
-                seed,
-            });
+            faults.push(Planned { number, at, kind, seed });
         }
         faults.sort_by_key(|fault| (fault.at, fault.number));
-        bursts.push(Burst {
-            from,
-            until,
-            faults,
-        });
+        bursts.push(Burst { from, until, faults });
     }
     unreachable!("the fault period is finite")
 }
@@ -154,14 +145,8 @@ pub(crate) fn bursts(swarm: &Swarm) -> Vec<Burst> {
 /// kind.
 fn kind_of(swarm: &Swarm, choice: u64) -> Option<Kind> {
     let draw = |kind: Kind, number: u32| hash(choice ^ (kind as u64) << 32 ^ u64::from(number));
-    let best = |kind: Kind| {
-        (0..kind.weight(swarm))
-            .map(|number| draw(kind, number))
-            .max()
-    };
-    let draws = Kind::ALL
-        .iter()
-        .filter_map(|kind| Some((best(*kind)?, *kind)));
+    let best = |kind: Kind| (0..kind.weight(swarm)).map(|number| draw(kind, number)).max();
+    let draws = Kind::ALL.iter().filter_map(|kind| Some((best(*kind)?, *kind)));
     draws.max_by_key(|(best, _)| *best).map(|(_, kind)| kind)
 }
 
@@ -185,10 +170,7 @@ mod tests {
         let less = swarm.without("crash").expect("it crashes");
         for (was, is) in all.iter().zip(&bursts(&less).remove(0).faults) {
             assert!(is.kind != Kind::Crash, "no crash is left");
-            assert!(
-                was == is || was.kind == Kind::Crash,
-                "{was:?} became {is:?}"
-            );
+            assert!(was == is || was.kind == Kind::Crash, "{was:?} became {is:?}");
         }
     }
 }

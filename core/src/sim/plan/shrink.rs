@@ -51,11 +51,7 @@ pub fn shrink_sharded(
     failure: &Failure,
     run_count_max: u32,
 ) -> Shrunk {
-    let mut shrunk = Shrunk {
-        swarm: swarm.clone(),
-        failure: failure.clone(),
-        run_count: 0,
-    };
+    let mut shrunk = Shrunk { swarm: swarm.clone(), failure: failure.clone(), run_count: 0 };
     shorten(&mut shrunk, shard_count, run_count_max);
     loop {
         let mut is_smaller = false;
@@ -111,11 +107,7 @@ fn shorten(shrunk: &mut Shrunk, shard_count: u16, run_count_max: u32) {
     while shrunk.run_count < run_count_max {
         let span = shrunk.swarm.fault_span;
         let after = shrunk.failure.at.after(SPAN_STEP);
-        let shorter = if after < span {
-            after
-        } else {
-            Nanos(span.0 / 2)
-        };
+        let shorter = if after < span { after } else { Nanos(span.0 / 2) };
         if shorter < SPAN_STEP {
             return;
         }
@@ -139,17 +131,11 @@ mod tests {
         swarm.record_size_max = 4 << 20;
         let failure = run(&swarm, None).expect_err("the record is too large");
         let shrunk = shrink(&swarm, &failure, 500);
-        assert!(
-            shrunk.failure.is_like(&failure),
-            "the kind of failure changed"
-        );
+        assert!(shrunk.failure.is_like(&failure), "the kind of failure changed");
         let options = shrunk.swarm.options();
         let troubles: Vec<_> = options.iter().filter(|option| option.is_trouble).collect();
         assert!(troubles.is_empty(), "not needed: {troubles:?}");
-        assert!(
-            shrunk.swarm.fault_span < swarm.fault_span,
-            "the run was not shortened"
-        );
+        assert!(shrunk.swarm.fault_span < swarm.fault_span, "the run was not shortened");
         let again = run(&shrunk.swarm, None).expect_err("it still fails");
         assert_eq!(*again, shrunk.failure, "the failure does not replay");
     }

@@ -322,11 +322,7 @@ impl Swarm {
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x5357_4152_4d00_0000);
         let c = &mut rng;
-        let unit = if c.one_in(8) {
-            10 * MILLI
-        } else {
-            c.pick(&[50, 200, 500, 2_000]) * MICRO
-        };
+        let unit = if c.one_in(8) { 10 * MILLI } else { c.pick(&[50, 200, 500, 2_000]) * MICRO };
         let node_count = c.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7]);
         let mut swarm = Self::drawn(seed, node_count, unit, 1, c);
         swarm.burst_span = Nanos(c.between(400, 1_600) * MILLI);
@@ -400,11 +396,7 @@ impl Swarm {
         let bursts = schedule::bursts(self).into_iter();
         let planned = bursts.flat_map(|burst| burst.faults);
         planned
-            .map(|fault| Fault {
-                number: fault.number,
-                at: fault.at,
-                kind: fault.kind.to_string(),
-            })
+            .map(|fault| Fault { number: fault.number, at: fault.at, kind: fault.kind.to_string() })
             .collect()
     }
 
@@ -565,11 +557,7 @@ impl Swarm {
     /// durations of faults.
     fn drawn(seed: u64, node_count: usize, unit: u64, stretch: u64, c: &mut Rng) -> Self {
         let some = |c: &mut Rng, one_in: u64, low: u64, high: u64| {
-            if c.one_in(one_in) {
-                c.between(low, high) as u32
-            } else {
-                0
-            }
+            if c.one_in(one_in) { c.between(low, high) as u32 } else { 0 }
         };
         let span = |c: &mut Rng, low: u64, high: u64| Nanos(c.between(low, high) * MILLI * stretch);
         // A separate generator keeps the seed's other options unchanged.
@@ -653,11 +641,7 @@ impl Swarm {
             minority_late: Rng::new(seed ^ 0x4c41_5445_4d49).one_in(4),
             is_watched: later.one_in(16),
 
-            append_every: Nanos(if quick {
-                200 * MICRO
-            } else {
-                c.between(1, 10) * MILLI
-            }),
+            append_every: Nanos(if quick { 200 * MICRO } else { c.between(1, 10) * MILLI }),
             quiet_append_every: Nanos(c.between(5_000, 60_000) * MILLI),
             volley: 1,
             window: c.between(1, 8) as usize,

@@ -53,23 +53,10 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            seed,
-            invariant,
-            at,
-            event,
-            ..
-        } = self;
+        let Self { seed, invariant, at, event, .. } = self;
         let millis = at.0 / 1_000_000;
-        write!(
-            f,
-            "seed {seed}: {invariant} (at {millis} ms, event {event})"
-        )?;
-        if self.detail.is_empty() {
-            Ok(())
-        } else {
-            write!(f, "\n{}", self.detail)
-        }
+        write!(f, "seed {seed}: {invariant} (at {millis} ms, event {event})")?;
+        if self.detail.is_empty() { Ok(()) } else { write!(f, "\n{}", self.detail) }
     }
 }
 
@@ -101,10 +88,7 @@ impl Violation {
             None => (text, ""),
         };
         let (invariant, detail) = text.split_once('\n').unwrap_or((text, values));
-        Self {
-            invariant: invariant.to_owned(),
-            detail: detail.trim_end().to_owned(),
-        }
+        Self { invariant: invariant.to_owned(), detail: detail.trim_end().to_owned() }
     }
 }
 

@@ -63,31 +63,23 @@ impl Tap {
         let content = match Message::read(header.kind, &body) {
             Ok(Message::Heartbeat(_)) => Content::Heartbeat,
             Ok(Message::HeartbeatAck(_)) => Content::HeartbeatReply,
-            Ok(Message::AppendEntries(body)) => Content::Append {
-                term: Term(body.term.to_native()),
-            },
+            Ok(Message::AppendEntries(body)) => {
+                Content::Append { term: Term(body.term.to_native()) }
+            }
             Ok(Message::AppendEntriesAck(body)) => Content::AppendReply {
                 term: Term(body.term.to_native()),
                 is_match: body.matched == 1,
             },
-            Ok(Message::VoteRequest(body)) => Content::Vote {
-                term: Term(body.term.to_native()),
-                is_pre: body.pre == 1,
-            },
-            Ok(Message::VoteReply(body)) => Content::VoteReply {
-                is_pre: body.pre == 1,
-                is_granted: body.granted == 1,
-            },
+            Ok(Message::VoteRequest(body)) => {
+                Content::Vote { term: Term(body.term.to_native()), is_pre: body.pre == 1 }
+            }
+            Ok(Message::VoteReply(body)) => {
+                Content::VoteReply { is_pre: body.pre == 1, is_granted: body.granted == 1 }
+            }
             _ => return,
         };
         let [from, to] = ends;
-        self.sent.push(Sent {
-            at,
-            from,
-            to,
-            content,
-            is_blocked,
-        });
+        self.sent.push(Sent { at, from, to, content, is_blocked });
     }
 
     pub(crate) fn on_store(&mut self, store: &Store) {
@@ -96,10 +88,7 @@ impl Tap {
         for block in items.filter_map(|item| Block::check(item).ok()) {
             let header = block.header();
             let text = |(_, bytes)| String::from_utf8_lossy(bytes).into_owned();
-            let stored = Stored {
-                term: header.term,
-                records: block.records().map(text).collect(),
-            };
+            let stored = Stored { term: header.term, records: block.records().map(text).collect() };
             self.blocks.insert((header.index, header.sum), stored);
         }
     }

@@ -66,17 +66,9 @@ impl fmt::Display for Record<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.at.0 / 1000;
         let (millis, micros) = (micros / 1000, micros % 1000);
-        let Self {
-            lane, kind, text, ..
-        } = self;
+        let Self { lane, kind, text, .. } = self;
         write!(f, "{millis:>7}.{micros:03} ms  {lane:<9} {kind:<8} ")?;
-        if let Some(Standing {
-            group,
-            term,
-            commit,
-            last,
-        }) = self.standing
-        {
+        if let Some(Standing { group, term, commit, last }) = self.standing {
             write!(f, "g{group} t{term} c{commit}/{last}  ")?;
         }
         f.write_fmt(*text)
@@ -98,13 +90,7 @@ pub(crate) struct Trace<'s> {
 
 impl<'s> Trace<'s> {
     pub(crate) fn new(sink: Option<Sink<'s>>) -> Self {
-        Self {
-            sum: 0,
-            at: Nanos(0),
-            event: 0,
-            sink,
-            known: BTreeMap::new(),
-        }
+        Self { sum: 0, at: Nanos(0), event: 0, sink, known: BTreeMap::new() }
     }
 
     pub(crate) fn begin(&mut self, at: Nanos) {
@@ -139,14 +125,7 @@ impl<'s> Trace<'s> {
         text: Arguments<'_>,
     ) {
         if let Some(sink) = &mut self.sink {
-            sink(&Record {
-                at: self.at,
-                event: self.event,
-                lane,
-                kind,
-                standing,
-                text,
-            });
+            sink(&Record { at: self.at, event: self.event, lane, kind, standing, text });
         }
     }
 
@@ -165,12 +144,7 @@ impl<'s> Trace<'s> {
             Role::Candidate => ("role", "stands for election"),
             Role::Leader => ("role", "leads"),
         };
-        self.emit_with_state(
-            Lane::Node(node),
-            kind,
-            Some(standing),
-            format_args!("{text}"),
-        );
+        self.emit_with_state(Lane::Node(node), kind, Some(standing), format_args!("{text}"));
     }
 
     pub(crate) fn has_sink(&self) -> bool {
@@ -200,10 +174,7 @@ mod tests {
                 numbers[at] ^= 1 << bit;
                 let differs = (sum_of(&numbers) ^ plain).count_ones();
                 // The threshold is low because the last value is multiplied only once.
-                assert!(
-                    differs >= 10,
-                    "number {at}, bit {bit}: {differs} bits differ"
-                );
+                assert!(differs >= 10, "number {at}, bit {bit}: {differs} bits differ");
             }
         }
         assert_ne!(plain, sum_of(&[2, 1, 3]));
@@ -224,9 +195,6 @@ mod tests {
             }),
             text: format_args!("leads"),
         };
-        assert_eq!(
-            record.to_string(),
-            "   1234.567 ms  node 2    role     g1 t3 c4/5  leads"
-        );
+        assert_eq!(record.to_string(), "   1234.567 ms  node 2    role     g1 t3 c4/5  leads");
     }
 }

@@ -79,16 +79,10 @@ impl Operation {
 /// Searches for an order of at most 128 operations that explains their results.
 pub(super) fn is_linearizable(history: &[Operation]) -> bool {
     let set_of = |is_member: &dyn Fn(&Operation) -> bool| -> u128 {
-        (0..)
-            .zip(history)
-            .map(|(at, it)| u128::from(is_member(it)) << at)
-            .sum()
+        (0..).zip(history).map(|(at, it)| u128::from(is_member(it)) << at).sum()
     };
     let required = set_of(&|it| it.ending != Ending::Unknown);
-    let before: Vec<u128> = history
-        .iter()
-        .map(|it| set_of(&|other| other.precedes(it)))
-        .collect();
+    let before: Vec<u128> = history.iter().map(|it| set_of(&|other| other.precedes(it))).collect();
     let (mut stack, mut visited) = (vec![(0, None)], BTreeSet::new());
     while let Some((done, state)) = stack.pop() {
         if required & !done == 0 {
@@ -125,18 +119,9 @@ mod tests {
     #[test]
     fn an_unknown_request_may_be_late_but_not_later_than_the_next_about_its_subject() {
         let (free, held) = ((Saw(None), Accepted), (Saw(Some(0)), Accepted));
-        assert!(holds(&[
-            (Acquire(0), Unknown),
-            free,
-            (Release(1), Refused),
-            held
-        ]));
+        assert!(holds(&[(Acquire(0), Unknown), free, (Release(1), Refused), held]));
         assert!(holds(&[(Acquire(0), Unknown), free, free]));
-        assert!(!holds(&[
-            (Acquire(0), Unknown),
-            (Release(0), Refused),
-            held
-        ]));
+        assert!(!holds(&[(Acquire(0), Unknown), (Release(0), Refused), held]));
         assert!(!holds(&[
             (CreateLog, Accepted),
             (DeleteLog, Accepted),

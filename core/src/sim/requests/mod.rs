@@ -124,10 +124,7 @@ pub(super) fn run(seed: u64) -> usize {
     world.now = world.now.after(SECOND);
     (0..2).for_each(|register| world.read(register));
     for history in &world.histories {
-        assert!(
-            is_linearizable(history),
-            "catalog requests are linearizable\n{history:?}"
-        );
+        assert!(is_linearizable(history), "catalog requests are linearizable\n{history:?}");
     }
     let operations = world.histories.iter().flatten();
     operations
@@ -152,13 +149,8 @@ impl World {
             waiters: BTreeMap::new(),
         };
         let mut nodes: Vec<Node> = (0..NODE_COUNT).map(node).collect();
-        nodes
-            .iter_mut()
-            .for_each(|it| it.stamps.record(head.stamp(Nanos(0))));
-        let client = |_| Client {
-            is_unguarded: rng.one_in(4),
-            ..Client::default()
-        };
+        nodes.iter_mut().for_each(|it| it.stamps.record(head.stamp(Nanos(0))));
+        let client = |_| Client { is_unguarded: rng.one_in(4), ..Client::default() };
         Self {
             clients: (0..CLIENT_COUNT).map(client).collect(),
             rng,
@@ -197,18 +189,10 @@ impl World {
 
     fn read(&mut self, register: usize) {
         let owner = match register {
-            0 => self
-                .head
-                .topology()
-                .logs
-                .values()
-                .any(|it| it.name == NAME)
-                .then_some(0),
-            _ => self
-                .head
-                .leases()
-                .get(NAME)
-                .map(|it| it.holder.parse().expect("a client's number")),
+            0 => self.head.topology().logs.values().any(|it| it.name == NAME).then_some(0),
+            _ => {
+                self.head.leases().get(NAME).map(|it| it.holder.parse().expect("a client's number"))
+            }
         };
         self.histories[register].push(Operation {
             verb: Verb::Saw(owner),
@@ -243,16 +227,9 @@ impl World {
 impl World {
     fn start_request(&mut self, client: usize) {
         self.started_count += 1;
-        let verbs = [
-            Verb::CreateLog,
-            Verb::DeleteLog,
-            Verb::Acquire(client),
-            Verb::Release(client),
-        ];
-        let (timeout, hedge) = (
-            Nanos(5 * SECOND.0),
-            self.rng.pick(&[Nanos(SECOND.0 / 8), SECOND]),
-        );
+        let verbs =
+            [Verb::CreateLog, Verb::DeleteLog, Verb::Acquire(client), Verb::Release(client)];
+        let (timeout, hedge) = (Nanos(5 * SECOND.0), self.rng.pick(&[Nanos(SECOND.0 / 8), SECOND]));
         self.clients[client].request = Some(Request {
             id: self.next_id(),
             verb: self.rng.pick(&verbs),
@@ -277,14 +254,9 @@ impl World {
                     let id = request.id;
                     let it = &mut self.clients[client];
                     match it.greeted_at[node].filter(|_| it.is_unguarded && !self.rng.one_in(3)) {
-                        Some(greeted_at) => self.send_write(
-                            client,
-                            node,
-                            Stamp {
-                                seen: 0,
-                                now: greeted_at,
-                            },
-                        ),
+                        Some(greeted_at) => {
+                            self.send_write(client, node, Stamp { seen: 0, now: greeted_at })
+                        }
                         None => self.send(Event::AtNode(node, Message::StampRequest(client, id))),
                     }
                 }
@@ -326,11 +298,7 @@ impl World {
     }
 
     fn on_stamp(&mut self, client: usize, id: u64, node: usize, stamp: Stamp) {
-        if self.clients[client]
-            .request
-            .as_ref()
-            .is_some_and(|it| it.id == id)
-        {
+        if self.clients[client].request.as_ref().is_some_and(|it| it.id == id) {
             self.send_write(client, node, stamp);
         }
     }
@@ -342,11 +310,7 @@ impl World {
         node: usize,
         result: Result<Outcome, CallError>,
     ) {
-        let Some(request) = self.clients[client]
-            .request
-            .as_mut()
-            .filter(|it| it.id == id)
-        else {
+        let Some(request) = self.clients[client].request.as_mut().filter(|it| it.id == id) else {
             return;
         };
         match result {
@@ -355,9 +319,7 @@ impl World {
             }
             Ok(_) => self.end_request(client, Some(Ending::Accepted)),
             Err(error) => {
-                request
-                    .caller
-                    .on_fault(self.now, node, true, Fault::Reply(error));
+                request.caller.on_fault(self.now, node, true, Fault::Reply(error));
                 self.wake(client);
             }
         }
@@ -365,10 +327,7 @@ impl World {
 
     /// A request without an ending has had no effect.
     fn end_request(&mut self, client: usize, ending: Option<Ending>) {
-        let request = self.clients[client]
-            .request
-            .take()
-            .expect("a request is in progress");
+        let request = self.clients[client].request.take().expect("a request is in progress");
         let register = usize::from(matches!(request.verb, Verb::Acquire(_) | Verb::Release(_)));
         self.histories[register].extend(ending.map(|ending| Operation {
             verb: request.verb,
@@ -384,10 +343,7 @@ impl World {
             }
         }
         // A 0.1.1 client's retry can be executed again if its result is forgotten while the client waits.
-        if self
-            .clients
-            .iter()
-            .all(|it| !it.is_unguarded || it.request.is_none())
+        if self.clients.iter().all(|it| !it.is_unguarded || it.request.is_none())
             && self.rng.one_in(8)
         {
             self.flood();
@@ -439,12 +395,8 @@ impl World {
 
     fn execute(&mut self, node: usize, write: Write) {
         let (now, name) = (self.clock(node), NAME.to_owned());
-        let Node {
-            catalog, stamps, ..
-        } = &self.nodes[node];
-        let guard = write
-            .guard
-            .unwrap_or_else(|origin| stamps.guard(now, origin));
+        let Node { catalog, stamps, .. } = &self.nodes[node];
+        let guard = write.guard.unwrap_or_else(|origin| stamps.guard(now, origin));
         // A node that sees no other refuses to create a log, which another node may accept.
         let mut health = Health::default();
         if self.rng.one_in(4) {
@@ -463,19 +415,15 @@ impl World {
                 ttl_ms: 1_000,
                 queue: false,
             }),
-            Verb::Release(holder) => lease(Command::Release {
-                name,
-                owner: Owner::Holder(holder.to_string()),
-            }),
+            Verb::Release(holder) => {
+                lease(Command::Release { name, owner: Owner::Holder(holder.to_string()) })
+            }
             Verb::Saw(_) => unreachable!("reads are not sent"),
         };
         match prepared {
             Ok(Prepared::Propose(_, action)) => {
                 let is_late = write.guard.is_ok() && self.now > write.deadline;
-                assert!(
-                    !is_late,
-                    "no request is proposed after its caller's timeout\n{write:?}"
-                );
+                assert!(!is_late, "no request is proposed after its caller's timeout\n{write:?}");
                 let entry = catalog.entry(write.id, UnixSeconds(0), *action);
                 self.send(Event::Commit(Box::new(entry)));
                 let waiter = self.next_id();
@@ -496,10 +444,7 @@ impl World {
             let result = verdict(it.catalog.apply(entry));
             it.applied_count += 1;
             it.stamps.record(it.catalog.stamp(now));
-            let waiters: Vec<_> = it
-                .waiters
-                .extract_if(.., |_, write| write.id == id)
-                .collect();
+            let waiters: Vec<_> = it.waiters.extract_if(.., |_, write| write.id == id).collect();
             for (_, write) in waiters {
                 match result.clone() {
                     Some(result) => self.reply(node, write, result),
@@ -544,10 +489,7 @@ mod tests {
             Bug::RequestStampedOnArrival,
         ] {
             inject(Some(bug));
-            assert!(
-                (0..500).any(|seed| caught(|| run(seed)).is_err()),
-                "{bug:?}"
-            );
+            assert!((0..500).any(|seed| caught(|| run(seed)).is_err()), "{bug:?}");
         }
     }
 }

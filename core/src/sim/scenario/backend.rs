@@ -24,11 +24,7 @@ pub(crate) enum Observation {
     /// A client's lease ended for lack of renewals.
     LeaseExpired { client: usize },
     /// A client's operation completed.
-    Completed {
-        client: usize,
-        operation: Operation,
-        answer: Answer,
-    },
+    Completed { client: usize, operation: Operation, answer: Answer },
 }
 
 /// A node's state and its view of the leader.

@@ -63,10 +63,7 @@ impl Bullies {
             members: (0..node_count).map(member).collect(),
             clients: Vec::new(),
             blocked: Vec::new(),
-            observations: vec![Observation::Leads {
-                node: 0,
-                term: None,
-            }],
+            observations: vec![Observation::Leads { node: 0, term: None }],
         }
     }
 
@@ -113,8 +110,7 @@ impl Bullies {
             self.observations.push(Observation::StepsDown { node });
         }
         if before != node && best == node {
-            self.observations
-                .push(Observation::Leads { node, term: None });
+            self.observations.push(Observation::Leads { node, term: None });
         }
     }
 
@@ -149,17 +145,11 @@ impl Bullies {
             let answer = match &operation {
                 Operation::Append(text) => {
                     log.push(text.clone());
-                    Answer::Committed {
-                        offset: log.len() as u64 - 1,
-                    }
+                    Answer::Committed { offset: log.len() as u64 - 1 }
                 }
                 Operation::Read(_) | Operation::Transfer(_) => Answer::Read(log.clone()),
             };
-            self.observations.push(Observation::Completed {
-                client,
-                operation,
-                answer,
-            });
+            self.observations.push(Observation::Completed { client, operation, answer });
         }
         for node in self.awake() {
             self.follow(node);
@@ -212,10 +202,7 @@ impl Backend for Bullies {
     }
 
     fn add_client(&mut self, home: Option<Party>) {
-        self.clients.push(Client {
-            home,
-            pending: Vec::new(),
-        });
+        self.clients.push(Client { home, pending: Vec::new() });
     }
 
     fn move_client(&mut self, client: usize, home: Option<Party>) {
@@ -249,10 +236,8 @@ impl Backend for Bullies {
     }
 
     fn replica(&mut self, node: Party) -> Option<Replica> {
-        self.is_awake(node).then(|| Replica {
-            records: self.members[node].log.clone(),
-            uncommitted_count: 0,
-        })
+        self.is_awake(node)
+            .then(|| Replica { records: self.members[node].log.clone(), uncommitted_count: 0 })
     }
 
     fn is_settled(&self) -> bool {
@@ -273,16 +258,8 @@ impl Watched for Bullies {
             is_committed: true,
         };
         Some(NodeView {
-            status: if self.is_awake(node) {
-                Status::Up
-            } else {
-                Status::Paused
-            },
-            role: if self.leads(node) {
-                Role::Leader
-            } else {
-                Role::Follower
-            },
+            status: if self.is_awake(node) { Status::Up } else { Status::Paused },
+            role: if self.leads(node) { Role::Leader } else { Role::Follower },
             term: None,
             leader: Some(member.leader + 1),
             timer: None,

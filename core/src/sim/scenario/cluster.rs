@@ -37,17 +37,11 @@ const PRODUCERS_PER_CLIENT: u64 = 1_000;
 
 /// Small sizes keep runs cheap. No script fills them.
 const SHAPE: Shape = Shape {
-    ring: Ring {
-        file_count: 4,
-        ..Shape::SMALL.ring
-    },
+    ring: Ring { file_count: 4, ..Shape::SMALL.ring },
     segment_write_size: 64 << 10,
     segment_size_max: 4 << 20,
     segment_read_size: 72 << 10,
-    bounds: Bounds {
-        tail_keep_count: 1024,
-        undecided_size_full: 512 << 10,
-    },
+    bounds: Bounds { tail_keep_count: 1024, undecided_size_full: 512 << 10 },
     ..Shape::SMALL
 };
 
@@ -145,10 +139,7 @@ impl<'s> Cluster<'s> {
         for _ in 0..TRANSFER_COUNT_MAX {
             if let Some(term) = cluster.led[0] {
                 cluster.term_base = term.0 - 1;
-                cluster.observations = vec![Observation::Leads {
-                    node: 0,
-                    term: Some(Term(1)),
-                }];
+                cluster.observations = vec![Observation::Leads { node: 0, term: Some(Term(1)) }];
                 return cluster;
             }
             if let Some(leader) = cluster.led.iter().position(Option::is_some) {
@@ -216,22 +207,17 @@ impl<'s> Cluster<'s> {
                 continue;
             }
             self.observations.push(match leads {
-                Some(term) => Observation::Leads {
-                    node,
-                    term: Some(self.script_term(term)),
-                },
+                Some(term) => Observation::Leads { node, term: Some(self.script_term(term)) },
                 None => Observation::StepsDown { node },
             });
         }
         for client in 0..self.client_count {
             let results = self.caller(self.client_index(client)).take_results();
-            let completed = results
-                .into_iter()
-                .map(|(operation, answer)| Observation::Completed {
-                    client,
-                    operation,
-                    answer,
-                });
+            let completed = results.into_iter().map(|(operation, answer)| Observation::Completed {
+                client,
+                operation,
+                answer,
+            });
             self.observations.extend(completed);
         }
     }
@@ -278,15 +264,9 @@ impl Backend for Cluster<'_> {
         // Skip the probes, which are numbered between the nodes and the script's clients.
         let node_count = self.node_count();
         let party_of_script = |party: Party| {
-            if party < node_count {
-                party
-            } else {
-                party + node_count
-            }
+            if party < node_count { party } else { party + node_count }
         };
-        self.world
-            .network
-            .set_blocked(party_of_script(from), party_of_script(to), is_blocked);
+        self.world.network.set_blocked(party_of_script(from), party_of_script(to), is_blocked);
     }
 
     fn act(&mut self, node: Party, action: NodeAction) -> Result<(), Refusal> {
@@ -357,12 +337,10 @@ impl Backend for Cluster<'_> {
             return NodeState::Paused;
         }
         match raft.leader() {
-            Some(_) if raft.is_leader() => NodeState::Leads {
-                term: Some(self.script_term(raft.term())),
-            },
-            Some(leader) => NodeState::Follows {
-                leader: party_of(leader),
-            },
+            Some(_) if raft.is_leader() => {
+                NodeState::Leads { term: Some(self.script_term(raft.term())) }
+            }
+            Some(leader) => NodeState::Follows { leader: party_of(leader) },
             None => NodeState::Waits,
         }
     }
@@ -377,8 +355,7 @@ impl Backend for Cluster<'_> {
         if matches!(self.node_state(node), NodeState::Down | NodeState::Paused) {
             return None;
         }
-        self.caller(node)
-            .submit(Operation::Read(ReadMode::AnyReplica));
+        self.caller(node).submit(Operation::Read(ReadMode::AnyReplica));
         self.world.wake(node, self.world.now);
         let deadline = self.world.now.after(PROBE_TIMEOUT);
         let records = loop {
@@ -395,10 +372,7 @@ impl Backend for Cluster<'_> {
             self.run_for(Nanos::from_millis(1));
         };
         let end = self.raft(node)?.tail().next_offset().0;
-        Some(Replica {
-            uncommitted_count: end - records.len() as u64,
-            records,
-        })
+        Some(Replica { uncommitted_count: end - records.len() as u64, records })
     }
 
     fn is_settled(&self) -> bool {

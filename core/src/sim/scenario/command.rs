@@ -28,70 +28,26 @@ pub(super) enum Expectation {
     /// No node is in a higher term.
     TermsUpTo(Term),
     /// These nodes have committed exactly these records.
-    Log {
-        nodes: Vec<Party>,
-        records: Vec<String>,
-    },
+    Log { nodes: Vec<Party>, records: Vec<String> },
     /// The last reply to the append of `text` starts with `answer`.
-    Reply {
-        client: String,
-        text: String,
-        answer: String,
-    },
+    Reply { client: String, text: String, answer: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    Nodes {
-        count: usize,
-        latency: Nanos,
-    },
-    Client {
-        name: String,
-        home: Option<Party>,
-    },
-    Move {
-        name: String,
-        home: Option<Party>,
-    },
-    Append {
-        client: String,
-        texts: Vec<String>,
-    },
-    Retry {
-        client: String,
-        text: String,
-    },
-    Read {
-        client: String,
-        mode: ReadMode,
-    },
-    Transfer {
-        client: String,
-        to: Party,
-    },
-    Campaign {
-        client: String,
-        ttl: Nanos,
-    },
-    Stall {
-        client: String,
-    },
-    Cut {
-        from: Vec<Place>,
-        to: Vec<Place>,
-        is_one_way: bool,
-    },
+    Nodes { count: usize, latency: Nanos },
+    Client { name: String, home: Option<Party> },
+    Move { name: String, home: Option<Party> },
+    Append { client: String, texts: Vec<String> },
+    Retry { client: String, text: String },
+    Read { client: String, mode: ReadMode },
+    Transfer { client: String, to: Party },
+    Campaign { client: String, ttl: Nanos },
+    Stall { client: String },
+    Cut { from: Vec<Place>, to: Vec<Place>, is_one_way: bool },
     Heal,
-    Flap {
-        ends: [Place; 2],
-        period: Nanos,
-        span: Nanos,
-    },
-    Act {
-        nodes: Vec<Party>,
-        action: NodeAction,
-    },
+    Flap { ends: [Place; 2], period: Nanos, span: Nanos },
+    Act { nodes: Vec<Party>, action: NodeAction },
     Run(Nanos),
     Settle,
     Logs,
@@ -106,67 +62,43 @@ const LATENCY: Nanos = Nanos::from_micros(100);
 pub(super) fn read(line: &str) -> Result<Command, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     Ok(match words.as_slice() {
-        ["nodes", count] => Command::Nodes {
-            count: number(count)?,
-            latency: LATENCY,
-        },
-        ["nodes", count, "latency", latency] => Command::Nodes {
-            count: number(count)?,
-            latency: span(latency)?,
-        },
-        ["client", name] => Command::Client {
-            name: name.to_string(),
-            home: None,
-        },
-        ["client", name, "at", home] => Command::Client {
-            name: name.to_string(),
-            home: Some(node(home)?),
-        },
-        ["move", name, "to", home] => Command::Move {
-            name: name.to_string(),
-            home: Some(node(home)?),
-        },
-        ["free", name] => Command::Move {
-            name: name.to_string(),
-            home: None,
-        },
-        ["append", client, texts @ ..] if !texts.is_empty() => Command::Append {
-            client: client.to_string(),
-            texts: owned(texts),
-        },
-        ["retry", client, text] => Command::Retry {
-            client: client.to_string(),
-            text: text.to_string(),
-        },
-        ["read", client] => Command::Read {
-            client: client.to_string(),
-            mode: ReadMode::Linearizable,
-        },
-        ["read", client, mode] => Command::Read {
-            client: client.to_string(),
-            mode: read_mode(mode)?,
-        },
-        ["transfer", client, "to", to] => Command::Transfer {
-            client: client.to_string(),
-            to: node(to)?,
-        },
-        ["campaign", client, "ttl", ttl] => Command::Campaign {
-            client: client.to_string(),
-            ttl: span(ttl)?,
-        },
-        ["stall", client] => Command::Stall {
-            client: client.to_string(),
-        },
-        ["cut", from, "from", to] => Command::Cut {
-            from: places(from)?,
-            to: places(to)?,
-            is_one_way: false,
-        },
-        ["cut", from, "->", to] => Command::Cut {
-            from: places(from)?,
-            to: places(to)?,
-            is_one_way: true,
-        },
+        ["nodes", count] => Command::Nodes { count: number(count)?, latency: LATENCY },
+        ["nodes", count, "latency", latency] => {
+            Command::Nodes { count: number(count)?, latency: span(latency)? }
+        }
+        ["client", name] => Command::Client { name: name.to_string(), home: None },
+        ["client", name, "at", home] => {
+            Command::Client { name: name.to_string(), home: Some(node(home)?) }
+        }
+        ["move", name, "to", home] => {
+            Command::Move { name: name.to_string(), home: Some(node(home)?) }
+        }
+        ["free", name] => Command::Move { name: name.to_string(), home: None },
+        ["append", client, texts @ ..] if !texts.is_empty() => {
+            Command::Append { client: client.to_string(), texts: owned(texts) }
+        }
+        ["retry", client, text] => {
+            Command::Retry { client: client.to_string(), text: text.to_string() }
+        }
+        ["read", client] => {
+            Command::Read { client: client.to_string(), mode: ReadMode::Linearizable }
+        }
+        ["read", client, mode] => {
+            Command::Read { client: client.to_string(), mode: read_mode(mode)? }
+        }
+        ["transfer", client, "to", to] => {
+            Command::Transfer { client: client.to_string(), to: node(to)? }
+        }
+        ["campaign", client, "ttl", ttl] => {
+            Command::Campaign { client: client.to_string(), ttl: span(ttl)? }
+        }
+        ["stall", client] => Command::Stall { client: client.to_string() },
+        ["cut", from, "from", to] => {
+            Command::Cut { from: places(from)?, to: places(to)?, is_one_way: false }
+        }
+        ["cut", from, "->", to] => {
+            Command::Cut { from: places(from)?, to: places(to)?, is_one_way: true }
+        }
         ["heal"] => Command::Heal,
         ["flap", ends, "every", period, "for", span_word] => {
             let (a, b) = ends.split_once('-').ok_or("two ends, as in 1-2")?;
@@ -200,19 +132,14 @@ pub(super) fn read(line: &str) -> Result<Command, String> {
 
 fn expect(words: &[&str]) -> Result<Expectation, String> {
     Ok(match words {
-        ["leader", "in", among] => Expectation::Leader {
-            among: nodes(among)?,
-        },
-        ["no", "leader", "in", among] => Expectation::NoLeader {
-            among: nodes(among)?,
-        },
+        ["leader", "in", among] => Expectation::Leader { among: nodes(among)? },
+        ["no", "leader", "in", among] => Expectation::NoLeader { among: nodes(among)? },
         ["one", "leader"] => Expectation::OneLeader,
         ["no", "new", "leader"] => Expectation::NoNewLeader,
         ["terms", "<=", term] => Expectation::TermsUpTo(Term(number(term)? as u64)),
-        ["log", nodes_word, "is", records @ ..] => Expectation::Log {
-            nodes: nodes(nodes_word)?,
-            records: owned(records),
-        },
+        ["log", nodes_word, "is", records @ ..] => {
+            Expectation::Log { nodes: nodes(nodes_word)?, records: owned(records) }
+        }
         ["told", client, text, "is", answer @ ..] if !answer.is_empty() => Expectation::Reply {
             client: client.to_string(),
             text: text.to_string(),
@@ -251,9 +178,7 @@ fn place(word: &str) -> Result<Place, String> {
 
 /// Parses one node or client, or a set such as `{1,2,c1}`.
 fn places(word: &str) -> Result<Vec<Place>, String> {
-    let inner = word
-        .strip_prefix('{')
-        .and_then(|rest| rest.strip_suffix('}'));
+    let inner = word.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
     inner.unwrap_or(word).split(',').map(place).collect()
 }
 
@@ -277,9 +202,7 @@ fn span(word: &str) -> Result<Nanos, String> {
 
 fn read_mode(word: &str) -> Result<ReadMode, String> {
     let found = ReadMode::ALL.iter().find(|mode| mode.word() == word);
-    found
-        .copied()
-        .ok_or_else(|| format!("{word} is not a read mode"))
+    found.copied().ok_or_else(|| format!("{word} is not a read mode"))
 }
 
 #[cfg(test)]
@@ -294,25 +217,13 @@ mod tests {
             is_one_way: true,
         };
         assert_eq!(read("cut {1,c1} -> 3"), Ok(cut));
-        assert_eq!(
-            read("run 43s"),
-            Ok(Command::Run(Nanos::from_millis(43_000)))
-        );
+        assert_eq!(read("run 43s"), Ok(Command::Run(Nanos::from_millis(43_000))));
         let drift = NodeAction::Drift { per_mille: -50 };
-        let clock = Command::Act {
-            nodes: vec![1, 2],
-            action: drift,
-        };
+        let clock = Command::Act { nodes: vec![1, 2], action: drift };
         assert_eq!(read("clock {2,3} gains -50/1000"), Ok(clock));
-        for wrong in [
-            "",
-            "jump",
-            "run 5",
-            "cut 0 from 1",
-            "crash c1",
-            "append c1",
-            "flap 1 every 1s for 2s",
-        ] {
+        for wrong in
+            ["", "jump", "run 5", "cut 0 from 1", "crash c1", "append c1", "flap 1 every 1s for 2s"]
+        {
             assert!(read(wrong).is_err(), "{wrong} is read");
         }
     }

@@ -75,10 +75,8 @@ impl Election {
     pub(super) fn poll(&mut self, now: Nanos) -> Vec<Observation> {
         self.poll_at = Some(now.after(POLL_INTERVAL));
         for (client, tenure) in &mut self.tenures {
-            let renew = || Command::Renew {
-                name: NAME.to_owned(),
-                owner: Owner::Claim(*client as u64),
-            };
+            let renew =
+                || Command::Renew { name: NAME.to_owned(), owner: Owner::Claim(*client as u64) };
             if tenure.renew_at() <= now && matches!(self.leases.apply(renew()), Answer::Lease(_)) {
                 tenure.renewed(now, now);
             }

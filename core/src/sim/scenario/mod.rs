@@ -199,9 +199,7 @@ enum Mode {
 fn plan(lines: &[Line<'_>]) -> Result<Plan, Failure> {
     let commands = || {
         lines.iter().filter_map(|line| match line {
-            Line::Command {
-                number, command, ..
-            } => Some((*number, command)),
+            Line::Command { number, command, .. } => Some((*number, command)),
             Line::Comment(_) | Line::End => None,
         })
     };
@@ -240,15 +238,8 @@ fn run_lines(
         match line {
             Line::Comment(text) if mode == Mode::Whole => writer.line(text),
             Line::Comment(_) => {}
-            Line::Command {
-                command: Command::Expect(_),
-                ..
-            } if mode == Mode::Foil => {}
-            Line::Command {
-                number,
-                text,
-                command,
-            } => {
+            Line::Command { command: Command::Expect(_), .. } if mode == Mode::Foil => {}
+            Line::Command { number, text, command } => {
                 writer.line(text);
                 let done = caught(|| runner.play(command));
                 let done = done.map_err(|Violation { invariant, detail }| {

@@ -143,11 +143,7 @@ impl<S: Backend + ?Sized> Runner<S> {
                 self.poll_election();
             }
             Command::Stall { client } => self.election.stall(self.client(client)?)?,
-            Command::Cut {
-                from,
-                to,
-                is_one_way,
-            } => self.cut(from, to, *is_one_way)?,
+            Command::Cut { from, to, is_one_way } => self.cut(from, to, *is_one_way)?,
             Command::Heal => {
                 for [from, to] in std::mem::take(&mut self.blocked) {
                     self.backend.set_blocked(from, to, false);
@@ -166,10 +162,8 @@ impl<S: Backend + ?Sized> Runner<S> {
     }
 
     fn append(&mut self, client: usize, text: &str) -> Result<(), CommandError> {
-        self.backend
-            .set_token(client, self.election.token_of(client));
-        self.backend
-            .submit(client, Operation::Append(text.to_owned()))
+        self.backend.set_token(client, self.election.token_of(client));
+        self.backend.submit(client, Operation::Append(text.to_owned()))
     }
 
     fn poll_election(&mut self) {
@@ -231,11 +225,7 @@ impl<S: Backend + ?Sized> Runner<S> {
         let end = at.after(span);
         while at < end {
             for (at, is_blocked) in [(at, true), (at.after(Nanos(period.0 / 2)), false)] {
-                self.toggles.push(Toggle {
-                    at,
-                    ends,
-                    is_blocked,
-                });
+                self.toggles.push(Toggle { at, ends, is_blocked });
             }
             at = at.after(period);
         }
@@ -294,12 +284,7 @@ impl<S: Backend + ?Sized> Runner<S> {
 
     /// Plays the remaining toggles at once, which leaves the links working.
     pub(super) fn stop_flapping(&mut self) {
-        for Toggle {
-            ends: [a, b],
-            is_blocked,
-            ..
-        } in std::mem::take(&mut self.toggles)
-        {
+        for Toggle { ends: [a, b], is_blocked, .. } in std::mem::take(&mut self.toggles) {
             self.backend.set_blocked(a, b, is_blocked);
             self.backend.set_blocked(b, a, is_blocked);
         }
@@ -333,19 +318,12 @@ impl<S: Backend + ?Sized> Runner<S> {
             }
             Observation::StepsDown { node } => format!("{} leads no more", node + 1),
             Observation::LeaseGranted { client, token } => {
-                format!(
-                    "{} holds the lease, with token {token}",
-                    self.clients[client]
-                )
+                format!("{} holds the lease, with token {token}", self.clients[client])
             }
             Observation::LeaseExpired { client } => {
                 format!("the lease of {} expires", self.clients[client])
             }
-            Observation::Completed {
-                client,
-                operation,
-                answer,
-            } => {
+            Observation::Completed { client, operation, answer } => {
                 let line = format!("{} {}: {answer}", self.clients[client], words(&operation));
                 if let Operation::Append(text) = operation {
                     self.answers.insert(text, (client, answer));
@@ -358,9 +336,8 @@ impl<S: Backend + ?Sized> Runner<S> {
 
     fn write_leaders(&mut self) {
         let mut followers: BTreeMap<(Party, Option<Term>), Vec<Party>> = BTreeMap::new();
-        let states: Vec<_> = (0..self.backend.node_count())
-            .map(|node| self.backend.node_state(node))
-            .collect();
+        let states: Vec<_> =
+            (0..self.backend.node_count()).map(|node| self.backend.node_state(node)).collect();
         for (node, node_state) in states.iter().enumerate() {
             if let NodeState::Leads { term } = node_state {
                 followers.insert((node, *term), Vec::new());
@@ -484,11 +461,7 @@ impl<S: Backend + ?Sized> Runner<S> {
                 }
                 Ok(())
             }
-            Expectation::Reply {
-                client,
-                text,
-                answer,
-            } => {
+            Expectation::Reply { client, text, answer } => {
                 let client = self.client(client)?;
                 match self.answers.get(text) {
                     Some((to, found)) if *to == client => {

@@ -41,11 +41,7 @@ pub(super) fn read(script: &str) -> Result<Vec<Line<'_>>, Failure> {
                     cause: format!("{text}: {cause}"),
                     told: String::new(),
                 })?;
-                lines.push(Line::Command {
-                    number,
-                    text,
-                    command,
-                });
+                lines.push(Line::Command { number, text, command });
             }
         }
     }

@@ -47,9 +47,7 @@ impl World<'_> {
     }
 
     fn only_leader(&self) -> usize {
-        shards(self)
-            .position(|shard| shard.rafts().any(Raft::is_leader))
-            .expect("a leader")
+        shards(self).position(|shard| shard.rafts().any(Raft::is_leader)).expect("a leader")
     }
 
     /// Freezes the leader, and returns the time until another is elected.
@@ -102,16 +100,9 @@ fn an_idle_cluster_retries_a_failed_election_quickly_when_a_client_waits() {
     // Once these graphs heal, the outdated node campaigns first, and loses.
     let graphs = Graph::undirected(5);
     for links in [0b00_0100_0000, 0b00_0101_0000, 0b10_0000_0001] {
-        let case = Case {
-            graph: graphs[links].clone(),
-            leader: 0,
-            stale: Some(1),
-        };
+        let case = Case { graph: graphs[links].clone(), leader: 0, stale: Some(1) };
         let span = case.play().healed_after;
-        assert!(
-            span.is_some_and(|span| span < millis(200)),
-            "{case:?}: {span:?}"
-        );
+        assert!(span.is_some_and(|span| span < millis(200)), "{case:?}: {span:?}");
     }
 }
 
@@ -120,19 +111,13 @@ fn short_outages_stop_causing_elections_until_they_are_forgotten() {
     let mut world = cluster();
     for _ in 0..27 {
         let leader = world.only_leader();
-        let blocked: Vec<_> = (0..3)
-            .flat_map(|peer| [(leader, peer), (peer, leader)])
-            .collect();
+        let blocked: Vec<_> = (0..3).flat_map(|peer| [(leader, peer), (peer, leader)]).collect();
         world.block_links(&blocked);
         world.pass(100);
         world.unblock_links(&blocked);
         world.pass(1_000);
     }
-    assert!(
-        (3..=6).contains(&world.marks.elections),
-        "{}",
-        world.marks.elections
-    );
+    assert!((3..=6).contains(&world.marks.elections), "{}", world.marks.elections);
     world.pass(61_000);
     assert!(shards(&world).all(|shard| shard.timeouts().election == millis(30)));
 }
@@ -153,10 +138,7 @@ fn a_leader_with_lossy_links_transfers_leadership_once() {
 
 #[test]
 fn a_transfer_costs_the_other_logs_no_heartbeat() {
-    let swarm = Swarm {
-        group_count: 16,
-        ..cluster().swarm
-    };
+    let swarm = Swarm { group_count: 16, ..cluster().swarm };
     let mut world = World::new(swarm, Trace::new(None));
     world.begin();
     world.pass(1_000);
@@ -177,9 +159,7 @@ fn a_transfer_costs_the_other_logs_no_heartbeat() {
 fn the_operators_bounds_hold_under_load_and_when_idle() {
     let mut world = cluster();
     for process in world.nodes.iter_mut().flat_map(|node| &mut node.process) {
-        process
-            .shard
-            .bound_election_timeout(millis(200), millis(400));
+        process.shard.bound_election_timeout(millis(200), millis(400));
     }
     for expected in [200, 400] {
         world.pass(4_000);
@@ -213,11 +193,7 @@ fn failover_waits_for_the_lease() -> bool {
     );
     world.begin();
     world.pass(3_000);
-    let rounds = shards(&world)
-        .flat_map(|shard| shard.rafts())
-        .find_map(Raft::beat)
-        .unwrap()
-        .round;
+    let rounds = shards(&world).flat_map(|shard| shard.rafts()).find_map(Raft::beat).unwrap().round;
     let reads = world.marks.reads_linearizable;
     assert!(3 * rounds < 2 * reads, "{rounds} rounds for {reads} reads");
     world.fail_over().0 > world.burst_swarm.read_lease().0 / 2

@@ -57,11 +57,8 @@ fn a_missed_deadline_names_its_phase() {
     wait_for(&mut world, Nanos::from_millis(1_000), Phase::Quota(1));
     let auditor = Role::Reader(Reader::auditor(world.groups[0], 0));
     world.add_client(auditor, Some(0));
-    let phases = [
-        ("Quota", Phase::Quota(u64::MAX)),
-        ("Audits", Phase::Audits),
-        ("Answers", Phase::Answers),
-    ];
+    let phases =
+        [("Quota", Phase::Quota(u64::MAX)), ("Audits", Phase::Audits), ("Answers", Phase::Answers)];
     for (name, phase) in phases {
         // Wait until the condition is false, for example until a request is outstanding.
         while phase.is_over(&world) {
@@ -91,13 +88,7 @@ fn idle_logs_become_quiescent() {
 
 /// Makes the first node send the second a wrong checksum for block 1.
 fn send_wrong_checksum(world: &mut World<'_>) {
-    let sum = BlockSum {
-        index: 1,
-        group: LOG.0,
-        sum: 1,
-        is_told: 1,
-        is_asked: 0,
-    };
+    let sum = BlockSum { index: 1, group: LOG.0, sum: 1, is_told: 1, is_asked: 0 };
     let mut frame = BytesMut::new();
     let mut writer = FrameWriter::new(ClusterTag::of(CLUSTER));
     writer.write(&BlockSums { sums: vec![sum] }, &mut frame);

@@ -18,9 +18,7 @@ pub(crate) struct Clock {
 impl Clock {
     /// A clock that gains (or loses) `drift` parts in 1024.
     pub(crate) fn new(since: Nanos, first: Nanos, drift: i64) -> Self {
-        let rate = RATE
-            .checked_add_signed(drift)
-            .expect("a clock runs forward");
+        let rate = RATE.checked_add_signed(drift).expect("a clock runs forward");
         assert!(rate > RATE / 2, "the drift exceeds 50 %");
         Self { since, first, rate }
     }
@@ -33,8 +31,7 @@ impl Clock {
 
     /// Converts true time to local time.
     pub(crate) fn local(&self, now: Nanos) -> Nanos {
-        self.first
-            .after(Nanos(now.since(self.since).0 * self.rate / RATE))
+        self.first.after(Nanos(now.since(self.since).0 * self.rate / RATE))
     }
 
     /// The earliest true time at which the clock shows at least `local`.

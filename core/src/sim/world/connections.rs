@@ -39,24 +39,17 @@ impl World<'_> {
             Direction::Reverse => &mut stream.acceptor,
         };
         if std::mem::replace(&mut end.is_open, false) {
-            let sent = self
-                .network
-                .end(self.now, id, direction, false, &self.swarm, &mut self.rng);
+            let sent = self.network.end(self.now, id, direction, false, &self.swarm, &mut self.rng);
             self.schedule_delivery(id, direction, sent);
         }
     }
 
     /// Links a process to exactly the nodes that its shard names.
     pub(crate) fn update_links(&mut self, node: Party) {
-        let process = self.nodes[node]
-            .process
-            .as_mut()
-            .expect("the process is running");
+        let process = self.nodes[node].process.as_mut().expect("the process is running");
         let peers = process.shard.query().linked_nodes();
-        let dropped: Vec<_> = process
-            .links
-            .extract_if(.., |link| !peers.contains(&link.id))
-            .collect();
+        let dropped: Vec<_> =
+            process.links.extract_if(.., |link| !peers.contains(&link.id)).collect();
         for peer in peers {
             if process.links.iter().all(|link| link.id != *peer) {
                 process.links.extend(
@@ -72,8 +65,7 @@ impl World<'_> {
     }
 
     fn after_latency(&mut self) -> Nanos {
-        self.now
-            .after(self.rng.spread(self.swarm.delay, self.swarm.delay_spread))
+        self.now.after(self.rng.spread(self.swarm.delay, self.swarm.delay_spread))
     }
 
     /// Starts a connection attempt.
@@ -94,10 +86,8 @@ impl World<'_> {
         let is_blocked = self.network.is_blocked(from, to) || self.network.is_blocked(to, from);
         let machine = &mut self.nodes[to];
         if is_blocked || !machine.has_power {
-            let at = self.now.after(
-                self.rng
-                    .spread(Nanos::from_millis(20), Nanos::from_millis(80)),
-            );
+            let at =
+                self.now.after(self.rng.spread(Nanos::from_millis(20), Nanos::from_millis(80)));
             self.schedule(at, Event::DialTimeout { stream: id });
             return;
         }
@@ -109,11 +99,7 @@ impl World<'_> {
                 let connection = process.accept(id, home);
                 let stream = self.network.find(id).expect("found above");
                 stream.connection = connection;
-                stream.acceptor = End {
-                    party: to,
-                    generation,
-                    is_open: true,
-                };
+                stream.acceptor = End { party: to, generation, is_open: true };
                 true
             }
             None => {
@@ -122,13 +108,7 @@ impl World<'_> {
             }
         };
         let at = self.after_latency();
-        self.schedule(
-            at,
-            Event::Dialled {
-                stream: id,
-                accepted,
-            },
-        );
+        self.schedule(at, Event::Dialled { stream: id, accepted });
     }
 
     pub(crate) fn on_dialled(&mut self, id: StreamId, accepted: bool) {
@@ -153,16 +133,10 @@ impl World<'_> {
     /// Reports a refused or timed-out dial to the dialler.
     fn fail_dial(&mut self, id: StreamId, dialler: End, refused: bool) {
         if dialler.party < self.swarm.node_count {
-            let lost = Arrival::Lost {
-                stream: id,
-                refused,
-            };
+            let lost = Arrival::Lost { stream: id, refused };
             self.arrive(dialler.party, dialler.generation, lost);
         } else {
-            self.step_client(
-                dialler.party - self.swarm.node_count,
-                ClientInput::Closed(id),
-            );
+            self.step_client(dialler.party - self.swarm.node_count, ClientInput::Closed(id));
         }
     }
 
@@ -226,20 +200,13 @@ impl World<'_> {
                 self.arrive(end.party, end.generation, Arrival::Ended(connection));
             }
             (Direction::Reverse, Packet::Bytes(chunk)) if is_node => {
-                self.arrive(
-                    end.party,
-                    end.generation,
-                    Arrival::PeerReply(id, chunk.bytes),
-                );
+                self.arrive(end.party, end.generation, Arrival::PeerReply(id, chunk.bytes));
             }
             (Direction::Reverse, Packet::End) if is_node => {
                 self.arrive(
                     end.party,
                     end.generation,
-                    Arrival::Lost {
-                        stream: id,
-                        refused: false,
-                    },
+                    Arrival::Lost { stream: id, refused: false },
                 );
             }
             (Direction::Reverse, Packet::Bytes(bytes)) => {
@@ -261,9 +228,7 @@ impl World<'_> {
             } else {
                 Direction::Forward
             };
-            let sent = self
-                .network
-                .end(self.now, id, back, true, &self.swarm, &mut self.rng);
+            let sent = self.network.end(self.now, id, back, true, &self.swarm, &mut self.rng);
             self.schedule_delivery(id, back, sent);
         }
     }

@@ -274,12 +274,7 @@ impl Disk {
     /// Completes a write, making it durable.
     pub(crate) fn complete(&mut self, number: u64) {
         let write = self.writes.remove(&number).expect("a write completes once");
-        let Write {
-            target,
-            position,
-            bytes,
-            is_replacement,
-        } = write;
+        let Write { target, position, bytes, is_replacement } = write;
         if is_replacement {
             self.put_in_place(target);
             return;
@@ -307,8 +302,7 @@ impl Disk {
     /// Records the segments that an exiting process knew to be corrupt. The next process must rediscover
     /// them.
     pub(crate) fn keep_corrupt(&mut self, corrupt: impl Iterator<Item = (GroupId, u32)>) {
-        self.corrupt
-            .extend(corrupt.map(|(group, number)| (group.0, number)));
+        self.corrupt.extend(corrupt.map(|(group, number)| (group.0, number)));
     }
 
     /// Whether any segment is known to be corrupt and not yet rebuilt.
@@ -318,9 +312,7 @@ impl Disk {
 
     /// Drops a refused write without applying any of it.
     pub(crate) fn refuse(&mut self, number: u64) {
-        self.writes
-            .remove(&number)
-            .expect("a write is refused once");
+        self.writes.remove(&number).expect("a write is refused once");
     }
 
     /// Ends a write that runs out of space. Parts of it may be stored.
@@ -332,12 +324,7 @@ impl Disk {
     /// Completes a write but loses part or all of it. Returns what should have been stored.
     pub(crate) fn lose(&mut self, number: u64, rng: &mut Rng) -> Lost {
         let write = self.writes.remove(&number).expect("a write completes once");
-        let Write {
-            target,
-            position,
-            bytes,
-            ..
-        } = write;
+        let Write { target, position, bytes, .. } = write;
         let bytes = bytes.concat();
         let unit = rng.pick(&[SECTOR, 8 * SECTOR]);
         let place = usize::try_from(position).expect("small files");
@@ -346,21 +333,15 @@ impl Disk {
         let is_whole = rng.one_in(2);
         for (number, sector) in bytes.chunks(unit).enumerate() {
             if !is_whole && number != lost {
-                self.file_mut(target)
-                    .put(place + number * unit, sector, true);
+                self.file_mut(target).put(place + number * unit, sector, true);
             }
         }
-        Lost {
-            target,
-            position: place,
-            bytes,
-        }
+        Lost { target, position: place, bytes }
     }
 
     /// Undoes the loss of a write.
     pub(crate) fn undo_loss(&mut self, lost: &Lost) {
-        self.file_mut(lost.target)
-            .put(lost.position, &lost.bytes, true);
+        self.file_mut(lost.target).put(lost.position, &lost.bytes, true);
     }
 
     /// Corrupts durable bytes within the given range. Returns a description for the trace.
@@ -395,10 +376,7 @@ impl Disk {
                 let noise = |_| rng.below(256) as u8;
                 (was.iter().map(noise).collect(), "a sector of random bytes")
             }
-            3 => (
-                file.content.0[elsewhere..][..unit].to_vec(),
-                "a copy of another sector",
-            ),
+            3 => (file.content.0[elsewhere..][..unit].to_vec(), "a copy of another sector"),
             _ => {
                 // A misdirected write. It may only hit an earlier position, because later data may be the
                 // only evidence of the loss.
@@ -459,9 +437,7 @@ impl Disk {
                 removed
             }
         };
-        let begin = usize::try_from(position)
-            .expect("small files")
-            .min(file.size());
+        let begin = usize::try_from(position).expect("small files").min(file.size());
         let end = (begin + size).min(file.size());
         let found = file.content.share().slice(begin..end);
         let overlaps =
@@ -498,16 +474,10 @@ impl Disk {
         }
         self.rebuilt.clear();
         if power {
-            self.journal
-                .iter_mut()
-                .for_each(|file| file.lose_power(rng));
-            self.segments
-                .values_mut()
-                .for_each(|file| file.lose_power(rng));
+            self.journal.iter_mut().for_each(|file| file.lose_power(rng));
+            self.segments.values_mut().for_each(|file| file.lose_power(rng));
             let small = self.identities.iter_mut().chain(&mut self.marker);
-            small
-                .chain(self.packs.values_mut())
-                .for_each(|file| file.lose_power(rng));
+            small.chain(self.packs.values_mut()).for_each(|file| file.lose_power(rng));
             if rng.one_in(2) {
                 self.segments.retain(|_, file| file.synced_size > 0);
                 self.packs.retain(|_, file| file.synced_size > 0);
@@ -530,18 +500,15 @@ impl Disk {
                 _ => rng.one_in(2),
             };
             if is_done {
-                self.file_mut(write.target)
-                    .put(position + number * unit, sector, false);
+                self.file_mut(write.target).put(position + number * unit, sector, false);
             }
         }
     }
 
     /// The non-empty segment files and their sizes.
     pub(crate) fn segments(&self) -> Vec<(Target, usize)> {
-        let source = |&(group, number): &(u32, u32)| Source::Segment {
-            group: GroupId(group),
-            number,
-        };
+        let source =
+            |&(group, number): &(u32, u32)| Source::Segment { group: GroupId(group), number };
         let segments = self.segments.iter();
         segments
             .filter(|(_, file)| file.size() > 0)
@@ -561,10 +528,7 @@ impl Disk {
             }
         }
         self.remove_maps(group, below);
-        let removed: Vec<_> = self
-            .segments
-            .extract_if(.., |key, _| is_removed(key))
-            .collect();
+        let removed: Vec<_> = self.segments.extract_if(.., |key, _| is_removed(key)).collect();
         let count = removed.len();
         self.removed.extend(removed);
         self.corrupt.retain(|key| !is_removed(key));

@@ -27,11 +27,8 @@ impl World<'_> {
         }
         match effect {
             Effect::Send { to, lane, frame } => self.send_to_peer(node, to, lane, frame),
-            Effect::Reply {
-                connection, frame, ..
-            } => {
-                self.trace
-                    .mix(v1_header(&frame).map_or(0, |header| header.body_sum.into()));
+            Effect::Reply { connection, frame, .. } => {
+                self.trace.mix(v1_header(&frame).map_or(0, |header| header.body_sum.into()));
                 let bytes = joined(frame);
                 if let Some(accepted) = self.process(node).connections.get(&connection) {
                     let stream = accepted.stream;
@@ -56,10 +53,7 @@ impl World<'_> {
                 let ring = self.swarm.shape.ring;
                 let is_wrap = store.slot == 0 && store.position == 0;
                 self.marks.wraps += u64::from(is_wrap && !store.opens_life);
-                assert!(
-                    store.position < ring.file_size,
-                    "a write starts beyond the journal file"
-                );
+                assert!(store.position < ring.file_size, "a write starts beyond the journal file");
                 let target = Target::File(Source::Journal { slot: store.slot });
                 let disk = &mut self.nodes[node].disk;
                 let number = disk.write(target, store.position, store.runs);
@@ -77,45 +71,24 @@ impl World<'_> {
                 let number = disk.write(Target::File(Source::Persist), position, [sector]);
                 self.schedule_completion(node, DiskOperation::Marker(number, through));
             }
-            Effect::SegmentWrite {
-                write,
-                group,
-                number,
-                position,
-                buffer,
-            } => {
+            Effect::SegmentWrite { write, group, number, position, buffer } => {
                 self.marks.segment_rolls += u64::from(position == 0 && number > 0);
-                let write = PackWrite {
-                    write,
-                    segment: (group, number),
-                    position,
-                    buffer,
-                };
+                let write = PackWrite { write, segment: (group, number), position, buffer };
                 self.write_segment(node, write);
             }
-            Effect::SegmentMend {
-                write,
-                group,
-                number,
-                position,
-                buffer,
-            } => {
+            Effect::SegmentMend { write, group, number, position, buffer } => {
                 let target = Target::Rebuilt { group, number };
                 let number = self.nodes[node].disk.write(target, position, [buffer]);
                 self.schedule_completion(node, DiskOperation::Segment(number, write));
             }
-            Effect::SegmentReplace {
-                write,
-                group,
-                number,
-                ..
-            } => self.replace_segment(node, write, (group, number)),
+            Effect::SegmentReplace { write, group, number, .. } => {
+                self.replace_segment(node, write, (group, number))
+            }
             Effect::SegmentDiscard { group, number } => {
                 self.nodes[node].disk.discard(group, number);
             }
             Effect::Notice(text) => {
-                self.trace
-                    .emit(trace::Lane::Node(node), "says", format_args!("{text}"));
+                self.trace.emit(trace::Lane::Node(node), "says", format_args!("{text}"));
             }
             Effect::SegmentRemove { group, below } => {
                 self.oracle.ledgers[node].on_removed(group, below);
@@ -125,18 +98,8 @@ impl World<'_> {
                 self.advance_packs(node);
                 self.maintain_shared_files(node);
             }
-            Effect::Load {
-                load,
-                source,
-                position,
-                size,
-            } => {
-                let read = Box::new(PendingRead {
-                    load,
-                    source,
-                    position,
-                    size,
-                });
+            Effect::Load { load, source, position, size } => {
+                let read = Box::new(PendingRead { load, source, position, size });
                 self.schedule_completion(node, DiskOperation::Read(read));
             }
         }
@@ -146,11 +109,7 @@ impl World<'_> {
         let Some(header) = v1_header(frame) else {
             return;
         };
-        assert!(
-            header.kind.travels_on(lane),
-            "{} is not allowed on lane {lane}",
-            header.kind
-        );
+        assert!(header.kind.travels_on(lane), "{} is not allowed on lane {lane}", header.kind);
         self.oracle.on_sent(node, to, &header, &frame.head);
         if let Some(tap) = &mut self.tap {
             let mut links = self.nodes[node].process.iter().flat_map(|it| &it.links);
@@ -165,9 +124,7 @@ impl World<'_> {
         self.nodes[node].sent_count += 1;
         if header.kind == Kind::Heartbeat {
             let pause = self.process(node).shard.timeouts().heartbeat;
-            let shortest = self
-                .shortest_heartbeat
-                .map_or(pause, |known| known.min(pause));
+            let shortest = self.shortest_heartbeat.map_or(pause, |known| known.min(pause));
             self.shortest_heartbeat = Some(shortest);
         }
     }
@@ -215,14 +172,7 @@ impl World<'_> {
             at = at.after(Nanos(self.rng.below(swarm.stuck_span.0 + 1)));
         }
         let generation = self.nodes[node].generation;
-        self.schedule(
-            at,
-            Event::Completion {
-                node,
-                generation,
-                operation,
-            },
-        );
+        self.schedule(at, Event::Completion { node, generation, operation });
     }
 }
 

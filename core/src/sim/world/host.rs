@@ -40,9 +40,7 @@ impl World<'_> {
         if let Some(reason) = skipped {
             unreachable!("{event:?} is not simulated: {reason}");
         }
-        self.checked(node, |now, it| {
-            it.shard.step_event(now, event, &mut it.effects)
-        })
+        self.checked(node, |now, it| it.shard.step_event(now, event, &mut it.effects))
     }
 
     /// Ends the pause of retention that follows a start, or limits it to a topology that lags.

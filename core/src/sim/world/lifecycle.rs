@@ -62,9 +62,7 @@ impl World<'_> {
             ..Setup::default()
         };
         let misread = self.misread(node);
-        let Self {
-            rng, nodes, swarm, ..
-        } = self;
+        let Self { rng, nodes, swarm, .. } = self;
         let disk = &nodes[node].disk;
         // Read errors can also occur during journal recovery.
         let mut fails_in =
@@ -126,11 +124,7 @@ impl World<'_> {
         }
         self.marks.recoveries += u64::from(generation > 1);
         self.nodes[node].has_latent_damage = false;
-        self.trace.emit(
-            Lane::Node(node),
-            "start",
-            format_args!("generation {generation}"),
-        );
+        self.trace.emit(Lane::Node(node), "start", format_args!("generation {generation}"));
         let shared_files = self.nodes[node].disk.shared_files();
         shared_files.expect(shard.rafts().map(|raft| raft.group()));
         self.oracle.on_opened(node, &shard, &mut self.marks);
@@ -154,11 +148,7 @@ impl World<'_> {
     /// A refusal to start is only correct if the disk is at fault. After a transient error the node is
     /// restarted; with a corrupt disk it stays down.
     fn on_refused_to_start(&mut self, node: Party, error: &OpenError, has_failed: bool) {
-        self.trace.emit(
-            Lane::Node(node),
-            "refuses",
-            format_args!("to start: {error}"),
-        );
+        self.trace.emit(Lane::Node(node), "refuses", format_args!("to start: {error}"));
         if has_failed {
             self.try_again(node);
             return;
@@ -196,14 +186,7 @@ impl World<'_> {
         self.marks.crashes += 1;
         self.marks.power_losses += u64::from(power);
         self.marks.restores_cut += process.snapshots_in_progress();
-        self.end_process(
-            node,
-            if power {
-                Ending::PowerLoss
-            } else {
-                Ending::Killed
-            },
-        );
+        self.end_process(node, if power { Ending::PowerLoss } else { Ending::Killed });
         true
     }
 
@@ -231,16 +214,12 @@ impl World<'_> {
             Ending::Killed => ("crash", "ends"),
             Ending::PowerLoss => ("crash", "ends and loses power"),
         };
-        self.trace
-            .emit(Lane::Node(node), kind, format_args!("{how}"));
+        self.trace.emit(Lane::Node(node), kind, format_args!("{how}"));
         // The kernel closes what a process had open; a machine without power closes nothing.
         for id in self.network.of_party(node) {
             let stream = self.network.find(id).expect("listed above");
-            let direction = if stream.dialler.party == node {
-                Direction::Forward
-            } else {
-                Direction::Reverse
-            };
+            let direction =
+                if stream.dialler.party == node { Direction::Forward } else { Direction::Reverse };
             match direction {
                 Direction::Forward => stream.dialler.is_open = false,
                 Direction::Reverse => stream.acceptor.is_open = false,
@@ -251,14 +230,8 @@ impl World<'_> {
             }
             // After a graceful stop, data already sent is still delivered.
             let is_abrupt = ending == Ending::Killed;
-            let sent = self.network.end(
-                self.now,
-                id,
-                direction,
-                is_abrupt,
-                &self.swarm,
-                &mut self.rng,
-            );
+            let sent =
+                self.network.end(self.now, id, direction, is_abrupt, &self.swarm, &mut self.rng);
             self.schedule_delivery(id, direction, sent);
         }
         self.nodes[node].trigger = None;

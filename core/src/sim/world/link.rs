@@ -82,11 +82,7 @@ impl Link {
     }
 
     pub(crate) fn on_connected(&mut self, now: Nanos, stream: StreamId) {
-        assert_eq!(
-            self.state,
-            LinkState::Dialling(stream),
-            "connected without dialling"
-        );
+        assert_eq!(self.state, LinkState::Dialling(stream), "connected without dialling");
         self.since = now;
         self.state = LinkState::Up(stream);
         self.replies = LinkReplies::new(self.id, Some(now));

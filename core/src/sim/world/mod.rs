@@ -130,10 +130,7 @@ struct DueTime {
 }
 
 impl DueTime {
-    const NEVER: Self = Self {
-        at: Nanos(u64::MAX),
-        number: u64::MAX,
-    };
+    const NEVER: Self = Self { at: Nanos(u64::MAX), number: u64::MAX };
 }
 
 #[derive(Clone, Debug)]
@@ -315,11 +312,7 @@ impl<'s> World<'s> {
         self.in_burst = true;
         self.burst_epoch += 1;
         self.swarm = self.burst_swarm.clone();
-        self.trace.emit(
-            Lane::World,
-            "burst",
-            format_args!("{} faults", burst.faults.len()),
-        );
+        self.trace.emit(Lane::World, "burst", format_args!("{} faults", burst.faults.len()));
         for fault in &burst.faults {
             self.schedule(fault.at, Event::Fault(*fault));
         }
@@ -330,20 +323,14 @@ impl<'s> World<'s> {
     /// Schedules an event, no earlier than now.
     pub(crate) fn schedule(&mut self, at: Nanos, event: Event) {
         self.next_event += 1;
-        self.events.push(Due {
-            at: at.max(self.now),
-            number: self.next_event,
-            event,
-        });
+        self.events.push(Due { at: at.max(self.now), number: self.next_event, event });
     }
 
     /// Returns when the next event is due and, if it is a timer, its owner.
     fn first(&self) -> (DueTime, Option<Party>) {
         let head = self.events.peek();
-        let mut first = head.map_or(DueTime::NEVER, |due| DueTime {
-            at: due.at,
-            number: due.number,
-        });
+        let mut first =
+            head.map_or(DueTime::NEVER, |due| DueTime { at: due.at, number: due.number });
         let mut owner = None;
         for (party, timer) in self.timers.iter().enumerate() {
             if *timer < first {
@@ -391,36 +378,25 @@ impl<'s> World<'s> {
             Event::Dialled { stream, accepted } => self.on_dialled(stream, accepted),
             Event::DialTimeout { stream } => self.on_dial_timeout(stream),
             Event::Deliver { stream, direction } => self.on_deliver(stream, direction),
-            Event::Completion {
-                node, generation, ..
-            } if self.nodes[node].generation != generation
-                || self.nodes[node].process.is_none() => {}
+            Event::Completion { node, generation, .. }
+                if self.nodes[node].generation != generation
+                    || self.nodes[node].process.is_none() => {}
             Event::Completion { node, .. } if self.nodes[node].stuck_until > self.now => {
                 // The disk is stalled. Retry periodically, because the stall also ends with its burst.
                 let again = Nanos(self.swarm.election_timeout().0 / 4);
                 let at = self.nodes[node].stuck_until.min(self.now.after(again));
                 self.schedule(at, event);
             }
-            Event::Completion {
-                node,
-                operation: DiskOperation::PackStep,
-                ..
-            } => {
+            Event::Completion { node, operation: DiskOperation::PackStep, .. } => {
                 let number = self.pack_write_number(node);
                 if !self.fire_trigger(node, number) {
                     self.end_pack_step(node);
                 }
             }
-            Event::Completion {
-                node,
-                operation: DiskOperation::Shared(task),
-                ..
-            } => self.end_shared_task(node, *task),
-            Event::Completion {
-                node,
-                generation,
-                operation,
-            } => {
+            Event::Completion { node, operation: DiskOperation::Shared(task), .. } => {
+                self.end_shared_task(node, *task)
+            }
+            Event::Completion { node, generation, operation } => {
                 if !self.fire_trigger(node, operation.write_number()) {
                     let arrival = self.complete(node, operation);
                     self.arrive(node, generation, arrival);
@@ -483,20 +459,14 @@ impl<'s> World<'s> {
     fn read(&mut self, node: Party, read: &PendingRead) -> Bytes {
         let is_failed = self.fails_read(node);
         let machine = &self.nodes[node];
-        let result = machine
-            .disk
-            .read(read.source, read.position, read.size, &mut self.rng);
+        let result = machine.disk.read(read.source, read.position, read.size, &mut self.rng);
         // A node that lost its last checkpoint may read segments that it has deleted.
         assert!(
             result.is_ok() || machine.is_damaged,
             "a node with an intact disk reads a missing file"
         );
         let bytes = result.unwrap_or_default();
-        if is_failed {
-            failed_read(&bytes, &mut self.rng)
-        } else {
-            bytes
-        }
+        if is_failed { failed_read(&bytes, &mut self.rng) } else { bytes }
     }
 
     /// Queues input for a process and schedules its turn. Drops input meant for an earlier process.
@@ -514,10 +484,7 @@ impl<'s> World<'s> {
     /// Sets a party's timer. Timers and events share one sequence for breaking ties.
     fn set_timer(&mut self, party: Party, at: Nanos) {
         self.next_event += 1;
-        self.timers[party] = DueTime {
-            at,
-            number: self.next_event,
-        };
+        self.timers[party] = DueTime { at, number: self.next_event };
     }
 
     /// Adds a timer for a new party.
@@ -554,7 +521,5 @@ impl<'s> World<'s> {
 
 /// The groups of all shards.
 fn all_groups(swarm: &Swarm, shard_count: u16) -> Vec<GroupId> {
-    (1..=swarm.group_count * u32::from(shard_count))
-        .map(GroupId)
-        .collect()
+    (1..=swarm.group_count * u32::from(shard_count)).map(GroupId).collect()
 }

@@ -127,11 +127,7 @@ impl Network {
     /// A new connection; nothing has reached the acceptor yet.
     pub(crate) fn open(&mut self, dialler: End, to: Party, is_reliable: bool) -> StreamId {
         let id = StreamId(self.streams.len() as u64);
-        let acceptor = End {
-            party: to,
-            generation: 0,
-            is_open: false,
-        };
+        let acceptor = End { party: to, generation: 0, is_open: false };
         let stream = Box::new(Stream {
             dialler,
             acceptor,
@@ -182,11 +178,7 @@ impl Network {
     /// Adds (`is_up`) or removes one block on the link from `from` to `to`.
     pub(crate) fn set_blocked(&mut self, from: Party, to: Party, is_blocked: bool) {
         let blocked = &mut self.blocked[from][to];
-        *blocked = if is_blocked {
-            *blocked + 1
-        } else {
-            blocked.saturating_sub(1)
-        };
+        *blocked = if is_blocked { *blocked + 1 } else { blocked.saturating_sub(1) };
     }
 
     /// Delays all deliveries to a party.
@@ -206,10 +198,7 @@ impl Network {
 
     /// Removes all partitions, stalls and rate limits.
     pub(crate) fn heal(&mut self) {
-        self.blocked
-            .iter_mut()
-            .flatten()
-            .for_each(|blocked| *blocked = 0);
+        self.blocked.iter_mut().flatten().for_each(|blocked| *blocked = 0);
         self.clogged_until.fill(Nanos(0));
         self.byte_span.fill(Nanos(0));
     }
@@ -284,10 +273,7 @@ impl Network {
         let transfer_time = Nanos(self.byte_span[to].max(link_span).0 * bytes.len() as u64);
         let due = due.max(last_due).after(transfer_time);
         let is_duplicated = has_faults && rng.per_mille(swarm.duplicate_per_mille);
-        let mut chunk = Chunk {
-            bytes,
-            is_damaged: false,
-        };
+        let mut chunk = Chunk { bytes, is_damaged: false };
         let copy = is_duplicated.then(|| chunk.clone());
         if !is_first && rng.per_mille(swarm.corrupt_per_mille) {
             marks.corrupted += 1;
@@ -303,10 +289,7 @@ impl Network {
             if link_span > Nanos(0) {
                 part_size = part_size.min(PACKET_SIZE);
             }
-            let part = Chunk {
-                bytes: chunk.bytes.split_to(part_size),
-                ..chunk
-            };
+            let part = Chunk { bytes: chunk.bytes.split_to(part_size), ..chunk };
             queue.push_back(Queued {
                 sent_at: now,
                 due: Nanos(due.0 - link_span.0 * chunk.bytes.len() as u64),
@@ -336,11 +319,7 @@ impl Network {
                 is_held: false,
             });
         }
-        stream.next_delivery(if direction == 0 {
-            Direction::Forward
-        } else {
-            Direction::Reverse
-        })
+        stream.next_delivery(if direction == 0 { Direction::Forward } else { Direction::Reverse })
     }
 
     /// Closes one direction after the queued data. `is_abrupt` first discards a random suffix of that data.
@@ -361,10 +340,7 @@ impl Network {
             stream.reset_count += 1;
             let kept = rng.below(queue.len() as u64 + 1) as usize;
             queue.truncate(kept);
-            if let Some(Queued {
-                packet: Packet::Bytes(chunk),
-                ..
-            }) = queue.back_mut()
+            if let Some(Queued { packet: Packet::Bytes(chunk), .. }) = queue.back_mut()
                 && rng.one_in(2)
             {
                 // Cut the stream in the middle of a frame.
@@ -393,10 +369,7 @@ impl Network {
         };
         let direction = direction as usize;
         stream.has_lost_power[direction] = true;
-        if stream.queues[direction]
-            .front()
-            .is_some_and(|head| head.is_held)
-        {
+        if stream.queues[direction].front().is_some_and(|head| head.is_held) {
             stream.queues[direction].clear();
             stream.sizes[direction] = 0;
         }
@@ -475,10 +448,7 @@ impl Chunk {
                 *byte ^= rng.between(1, 255) as u8;
             }
         }
-        Self {
-            bytes: bytes.freeze(),
-            is_damaged: true,
-        }
+        Self { bytes: bytes.freeze(), is_damaged: true }
     }
 }
 
@@ -508,9 +478,7 @@ impl Stream {
             return Sent::default();
         }
         *delivery_at = head.due;
-        Sent {
-            deliver_at: Some(head.due),
-        }
+        Sent { deliver_at: Some(head.due) }
     }
 
     /// Whether both ends are closed and no packet is in flight.
@@ -533,36 +501,20 @@ mod tests {
 
     fn packet(network: &mut Network, now: Nanos, id: StreamId, swarm: &Swarm) -> Option<Packet> {
         let (rng, marks) = (&mut Rng::new(1), &mut Marks::default());
-        network
-            .take_due(now, id, Direction::Forward, swarm, rng, marks)
-            .ok()
+        network.take_due(now, id, Direction::Forward, swarm, rng, marks).ok()
     }
 
     /// A connection with one frame held at a blocked link and another in flight.
     fn held_at_blocked_link(swarm: &Swarm) -> (Network, StreamId) {
         let mut network = Network::new(2);
-        let dialler = End {
-            party: 0,
-            generation: 1,
-            is_open: true,
-        };
+        let dialler = End { party: 0, generation: 1, is_open: true };
         let id = network.open(dialler, 1, false);
         network.set_blocked(0, 1, true);
         let (rng, marks) = (&mut Rng::new(1), &mut Marks::default());
         let frame = Bytes::from_static(b"frame");
-        network.send(
-            Nanos(0),
-            (id, Direction::Forward),
-            frame.clone(),
-            swarm,
-            rng,
-            marks,
-        );
+        network.send(Nanos(0), (id, Direction::Forward), frame.clone(), swarm, rng, marks);
         let later = Nanos::from_millis(10_000);
-        assert!(
-            packet(&mut network, later, id, swarm).is_none(),
-            "the link is blocked"
-        );
+        assert!(packet(&mut network, later, id, swarm).is_none(), "the link is blocked");
         network.send(later, (id, Direction::Forward), frame, swarm, rng, marks);
         (network, id)
     }
@@ -583,22 +535,11 @@ mod tests {
         assert!(packet(&mut network, much_later, id, &swarm).is_none());
         // After a power loss, a packet in flight that hits a blocked link is also lost.
         let mut network = Network::new(2);
-        let dialler = End {
-            party: 0,
-            generation: 1,
-            is_open: true,
-        };
+        let dialler = End { party: 0, generation: 1, is_open: true };
         let id = network.open(dialler, 1, false);
         let (rng, marks) = (&mut Rng::new(1), &mut Marks::default());
         let frame = Bytes::from_static(b"frame");
-        network.send(
-            Nanos(0),
-            (id, Direction::Forward),
-            frame,
-            &swarm,
-            rng,
-            marks,
-        );
+        network.send(Nanos(0), (id, Direction::Forward), frame, &swarm, rng, marks);
         network.lose_power(id, Direction::Forward);
         network.set_blocked(0, 1, true);
         assert!(packet(&mut network, much_later, id, &swarm).is_none());
@@ -612,24 +553,13 @@ mod tests {
         swarm.disable_faults();
         (swarm.delay, swarm.delay_spread) = (Nanos(1_000), Nanos(500));
         let mut network = Network::new(2);
-        let dialler = End {
-            party: 0,
-            generation: 1,
-            is_open: true,
-        };
+        let dialler = End { party: 0, generation: 1, is_open: true };
         let id = network.open(dialler, 1, false);
         let (rng, marks) = (&mut Rng::new(3), &mut Marks::default());
         let mut deliveries = Vec::new();
         for _ in 0..3 {
             let frame = Bytes::from_static(b"frame");
-            let sent = network.send(
-                Nanos(5),
-                (id, Direction::Forward),
-                frame,
-                &swarm,
-                rng,
-                marks,
-            );
+            let sent = network.send(Nanos(5), (id, Direction::Forward), frame, &swarm, rng, marks);
             deliveries.push(sent.deliver_at);
         }
         let due = deliveries[0].expect("a delivery is scheduled");

@@ -176,15 +176,8 @@ impl Process {
         let id = ConnectionId(u64::from(home.0) << u32::BITS | self.next_connection);
         let policy = TagPolicy::ExactOrHello(ClusterTag::of(CLUSTER));
         let assembler = Some(Box::new(Assembler::new(policy)));
-        self.connections.insert(
-            id,
-            Accepted {
-                stream,
-                assembler,
-                has_corruption: false,
-                is_closing: false,
-            },
-        );
+        self.connections
+            .insert(id, Accepted { stream, assembler, has_corruption: false, is_closing: false });
         id
     }
 
@@ -209,8 +202,7 @@ impl Process {
 
     /// Whether a graceful stop has finished or reached its deadline.
     pub(crate) fn is_over(&self, now: Nanos) -> bool {
-        self.stop_by
-            .is_some_and(|by| self.shard.is_gone() || by <= now)
+        self.stop_by.is_some_and(|by| self.shard.is_gone() || by <= now)
     }
 
     /// When the process wants its next turn, if nothing arrives before.
@@ -339,10 +331,7 @@ pub(crate) fn voter(party: Party) -> Voter {
 
 /// The shard configuration with which a node starts.
 pub(crate) fn config(me: Party, node_count: usize, groups: &[GroupId], seed: u64) -> Config {
-    let log = |group: &GroupId| LogName {
-        group: *group,
-        name: format!("log-{}", group.0),
-    };
+    let log = |group: &GroupId| LogName { group: *group, name: format!("log-{}", group.0) };
     Config {
         cluster: CLUSTER,
         cluster_name: "sim".to_owned(),

@@ -99,10 +99,7 @@ impl World<'_> {
     /// Replaces a segment by its rebuilt file, after unpacking it if necessary.
     pub(super) fn replace_segment(&mut self, node: Party, write: SegmentWriteId, segment: Segment) {
         if self.nodes[node].disk.pack_index.holds(segment) {
-            self.process(node)
-                .packs
-                .replacements
-                .push_back((write, segment));
+            self.process(node).packs.replacements.push_back((write, segment));
             self.advance_packs(node);
         } else {
             self.detach_segment(node, write, segment);
@@ -128,11 +125,7 @@ impl World<'_> {
     /// Call it before a group's segments below a number are deleted.
     pub(super) fn forget_packed(&mut self, node: Party, group: GroupId, below: u32) {
         let machine = &mut self.nodes[node];
-        let packs = &mut machine
-            .process
-            .as_mut()
-            .expect("the process is running")
-            .packs;
+        let packs = &mut machine.process.as_mut().expect("the process is running").packs;
         // A merge in progress writes to a file without a name.
         let is_deleted = |(_, segment): &mut (u64, Option<Segment>)| {
             segment.is_some_and(|(of, number)| of == group && number < below)
@@ -200,12 +193,7 @@ impl World<'_> {
             }
             Some(Step::Delete(number)) => Change::Delete(number),
         };
-        self.process(node).packs.running = Some(Running {
-            goal,
-            batch,
-            writes,
-            change,
-        });
+        self.process(node).packs.running = Some(Running { goal, batch, writes, change });
         self.schedule_completion(node, DiskOperation::PackStep);
     }
 
@@ -217,12 +205,7 @@ impl World<'_> {
 
     pub(super) fn end_pack_step(&mut self, node: Party) {
         let running = self.process(node).packs.running.take();
-        let Running {
-            goal,
-            batch,
-            writes,
-            change,
-        } = running.expect("a step is in progress");
+        let Running { goal, batch, writes, change } = running.expect("a step is in progress");
         let machine = &mut self.nodes[node];
         let disk = &mut machine.disk;
         if machine.is_full && !writes.is_empty() {

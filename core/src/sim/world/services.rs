@@ -113,10 +113,7 @@ impl Host for Folder<'_> {
 
     async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, ()> {
         let is_before = |it: &Bytes| checked(it).header().next_offset().0 <= builder.end();
-        for block in self.blocks[self.blocks.partition_point(is_before)..]
-            .iter()
-            .map(checked)
-        {
+        for block in self.blocks[self.blocks.partition_point(is_before)..].iter().map(checked) {
             if builder.end() >= end || !builder.reserve(&block) {
                 break;
             }
@@ -193,10 +190,8 @@ impl World<'_> {
             .retain_size(Some(self.swarm.retained_size).filter(|it| *it > 0));
         let logs = &self.operator().topology().logs.clone();
         let names = self.groups.iter().map(|it| logs[it].name.clone()).collect();
-        for change in [
-            Change::SetArchive("/archive".into(), 1),
-            Change::AlterLogs(names, options),
-        ] {
+        for change in [Change::SetArchive("/archive".into(), 1), Change::AlterLogs(names, options)]
+        {
             assert!(self.try_change(&change), "tiering is refused");
         }
         for group in &self.groups {
@@ -355,28 +350,16 @@ impl World<'_> {
                 self.note(0, "has restored a log");
                 // The operator delivers topologies, and may have stopped with the burst.
                 self.schedule_operator();
-                self.services()
-                    .restore
-                    .as_mut()
-                    .expect("checked above")
-                    .is_done = true;
+                self.services().restore.as_mut().expect("checked above").is_done = true;
             }
             return;
         } else if let Some(end) = restore.settled_end {
             let next = restore.backup.from(end);
             // Only a request without blocks trims.
-            blocks = if self.services().rng.one_in(3) {
-                blocks
-            } else {
-                next
-            };
+            blocks = if self.services().rng.one_in(3) { blocks } else { next };
         }
         for node in 0..self.nodes.len() {
-            if self.nodes[node]
-                .process
-                .as_ref()
-                .is_some_and(|it| it.shard.is_open())
-            {
+            if self.nodes[node].process.as_ref().is_some_and(|it| it.shard.is_open()) {
                 self.send_late(node, Arrival::Import(Box::new(import), blocks.clone()));
             }
         }
@@ -385,11 +368,7 @@ impl World<'_> {
     pub(super) fn on_imported(&mut self, node: Party, result: Result<Imported, ImportError>) {
         let import = self.process(node).services.imports.pop_front();
         let import = import.expect("each import has one result");
-        let restore = self
-            .services()
-            .restore
-            .as_mut()
-            .expect("a restore has begun");
+        let restore = self.services().restore.as_mut().expect("a restore has begun");
         match result {
             Ok(it) => {
                 assert!(
@@ -406,10 +385,7 @@ impl World<'_> {
     /// Deletes a user. One node's control thread hears of that before its shard has the topology.
     fn revoke(&mut self) {
         let (user, grants) = (String::from("user"), vec![Grant::cluster(Right::Read)]);
-        let grant = Change::Grant {
-            user: user.clone(),
-            grants,
-        };
+        let grant = Change::Grant { user: user.clone(), grants };
         for change in [grant, Change::DeleteUser(user)] {
             assert!(self.try_change(&change), "a change of users is refused");
         }
@@ -420,11 +396,7 @@ impl World<'_> {
         };
         let count = self.nodes.len() as u64;
         let node = self.services().rng.below(count) as usize;
-        if self.nodes[node]
-            .process
-            .as_ref()
-            .is_some_and(|it| it.shard.is_open())
-        {
+        if self.nodes[node].process.as_ref().is_some_and(|it| it.shard.is_open()) {
             self.note(node, "learns of a revocation");
             self.arrive(node, self.nodes[node].generation, Arrival::Learn(state));
         }

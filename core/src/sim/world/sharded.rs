@@ -70,12 +70,7 @@ pub fn run_sharded(
         event_count += world.trace.event();
     }
     match result {
-        Ok(heal_span) => Ok(Report {
-            trace_sum,
-            marks,
-            event_count,
-            heal_span,
-        }),
+        Ok(heal_span) => Ok(Report { trace_sum, marks, event_count, heal_span }),
         Err(violation) => Err(Box::new(Failure {
             seed: swarm.seed,
             invariant: violation.invariant,
@@ -91,13 +86,7 @@ pub fn run_sharded(
 /// Each shard draws its own faults. Disk corruption concerns one journal, and is left to runs with
 /// one shard.
 fn options(swarm: &Swarm, shard: u16) -> Swarm {
-    Swarm {
-        seed: swarm.seed ^ hash(shard.into()),
-        damage: 0,
-        rot: 0,
-        relay: 0,
-        ..swarm.clone()
-    }
+    Swarm { seed: swarm.seed ^ hash(shard.into()), damage: 0, rot: 0, relay: 0, ..swarm.clone() }
 }
 
 /// One world per shard.
@@ -106,11 +95,7 @@ struct Worlds<'s>(Vec<World<'s>>);
 impl Worlds<'_> {
     /// Returns the longest time that recovery from a burst of faults took.
     fn play(&mut self) -> Nanos {
-        let bursts: Vec<_> = self
-            .0
-            .iter()
-            .map(|world| schedule::bursts(&world.swarm))
-            .collect();
+        let bursts: Vec<_> = self.0.iter().map(|world| schedule::bursts(&world.swarm)).collect();
         let mut heal_max = Nanos(0);
         self.0.iter_mut().for_each(World::begin);
         for (number, burst) in bursts[0].iter().enumerate() {
@@ -159,18 +144,13 @@ impl Worlds<'_> {
 
     /// Runs the earliest event of any world, and applies what it means for the others.
     fn next(&mut self) {
-        let due = self
-            .0
-            .iter()
-            .zip(0..)
-            .filter_map(|(world, shard)| Some((world.due_at()?, shard)));
+        let due =
+            self.0.iter().zip(0..).filter_map(|(world, shard)| Some((world.due_at()?, shard)));
         let (now, shard): (Nanos, usize) = due.min().expect("a timer is always set");
         self.0.iter_mut().for_each(|world| world.now = now);
         sim::next(&mut self.0[shard]);
-        while let Some((node, export)) = self
-            .0
-            .iter_mut()
-            .find_map(|world| world.exports.pop_front())
+        while let Some((node, export)) =
+            self.0.iter_mut().find_map(|world| world.exports.pop_front())
         {
             match export {
                 Export::Input(arrival) => self.arrive(ShardId(0), node, arrival),
@@ -199,22 +179,14 @@ impl Worlds<'_> {
         }
         let free_slots = |world: &World<'_>| {
             let process = world.nodes[node].process.as_ref();
-            process
-                .filter(|process| process.shard.is_open())
-                .map_or(0, |process| {
-                    let queued = process
-                        .inbox
-                        .iter()
-                        .filter(|it| matches!(it, Arrival::Envelope(_)));
-                    QUEUE_CAPACITY - queued.count()
-                })
+            process.filter(|process| process.shard.is_open()).map_or(0, |process| {
+                let queued = process.inbox.iter().filter(|it| matches!(it, Arrival::Envelope(_)));
+                QUEUE_CAPACITY - queued.count()
+            })
         };
         let mut free: Vec<usize> = self.0.iter().map(free_slots).collect();
         let mut sent = Vec::new();
-        let sender = self.0[shard].nodes[node]
-            .process
-            .as_mut()
-            .expect("checked above");
+        let sender = self.0[shard].nodes[node].process.as_mut().expect("checked above");
         sender.router.flush(|to, envelope| {
             let free = &mut free[usize::from(to.0)];
             if *free == 0 {
@@ -245,9 +217,6 @@ mod tests {
             assert_eq!(run_sharded(&swarm, shard_count, None).unwrap(), report);
             marks.add(&report.marks);
         }
-        assert!(
-            envelope_count > 1_000 && marks.crashes > 0,
-            "{envelope_count} {marks}"
-        );
+        assert!(envelope_count > 1_000 && marks.crashes > 0, "{envelope_count} {marks}");
     }
 }

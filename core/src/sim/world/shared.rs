@@ -69,10 +69,8 @@ impl World<'_> {
         let machine = &mut self.nodes[node];
         let crashes = matches!(machine.trigger, Some(DiskTrigger::Crash(0)));
         let (disk, generation) = (&mut machine.disk, machine.generation);
-        disk.limit = Limit {
-            is_full: machine.is_full,
-            change_count: crashes.then(|| self.rng.below(5)),
-        };
+        disk.limit =
+            Limit { is_full: machine.is_full, change_count: crashes.then(|| self.rng.below(5)) };
         let (files, mut next) = (disk.shared_files(), Ok(Next::Now));
         let is_done = match &task {
             SharedTask::Share(share) => {
@@ -108,11 +106,7 @@ impl World<'_> {
             Ok(Next::Later) | Err(_) => {
                 self.process(node).is_maintaining = true;
                 let operation = DiskOperation::Shared(Box::new(SharedTask::Maintain));
-                let event = Event::Completion {
-                    node,
-                    generation,
-                    operation,
-                };
+                let event = Event::Completion { node, generation, operation };
                 self.schedule(self.now.after(PAUSE), event);
             }
             Ok(Next::Never) => {}

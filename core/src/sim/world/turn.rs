@@ -36,20 +36,14 @@ impl World<'_> {
             return self.exit(node);
         }
         let factor = self.nodes[node].turn_factor;
-        let process = self.nodes[node]
-            .process
-            .as_mut()
-            .expect("the process is running");
+        let process = self.nodes[node].process.as_mut().expect("the process is running");
         process.busy_until = self.now.after(Nanos(self.swarm.turn_span.0 * factor));
         let deadline = process.deadline();
         self.schedule_turn(node, deadline);
     }
 
     pub(super) fn process(&mut self, node: Party) -> &mut Process {
-        self.nodes[node]
-            .process
-            .as_mut()
-            .expect("the process is running")
+        self.nodes[node].process.as_mut().expect("the process is running")
     }
 
     fn dial_due(&mut self, node: Party, generation: u32) {
@@ -61,21 +55,14 @@ impl World<'_> {
             let now = self.now;
             let link = &self.process(node).links[at];
             if let Some(stream) = link.stream().filter(|_| link.replies.is_overdue(now)) {
-                self.process(node).inbox.push(Arrival::Lost {
-                    stream,
-                    refused: false,
-                });
+                self.process(node).inbox.push(Arrival::Lost { stream, refused: false });
                 continue;
             }
             if !link.is_due(now) {
                 continue;
             }
             let peer = link.peer;
-            let from = End {
-                party: node,
-                generation,
-                is_open: true,
-            };
+            let from = End { party: node, generation, is_open: true };
             let stream = self.dial(from, self.destination(node, peer));
             self.process(node).links[at].state = LinkState::Dialling(stream);
         }
@@ -106,21 +93,14 @@ impl World<'_> {
     /// Shuffles disk completions, which a kernel may report in any order.
     fn shuffle_completions(&mut self, inbox: &mut [Arrival]) {
         let is_completion = |arrival: &Arrival| {
-            matches!(
-                arrival,
-                Arrival::Stored(_) | Arrival::SegmentStored(..) | Arrival::Loaded(..)
-            )
+            matches!(arrival, Arrival::Stored(_) | Arrival::SegmentStored(..) | Arrival::Loaded(..))
         };
-        let count = inbox
-            .iter()
-            .filter(|arrival| is_completion(arrival))
-            .count();
+        let count = inbox.iter().filter(|arrival| is_completion(arrival)).count();
         if count < 2 {
             return;
         }
-        let places: Vec<usize> = (0..inbox.len())
-            .filter(|place| is_completion(&inbox[*place]))
-            .collect();
+        let places: Vec<usize> =
+            (0..inbox.len()).filter(|place| is_completion(&inbox[*place])).collect();
         for at in (1..count).rev() {
             let other = self.rng.below(at as u64 + 1) as usize;
             self.marks.completions_swapped += u64::from(other != at);
@@ -138,14 +118,11 @@ impl World<'_> {
                 return Ok(());
             }
             Input::ConnectionClosed(connection) if is_exported(connection) => {
-                self.exports
-                    .push_back((node, Export::Input(Arrival::Input(connection, None))));
+                self.exports.push_back((node, Export::Input(Arrival::Input(connection, None))));
             }
             _ => {}
         }
-        self.checked(node, |now, it| {
-            it.router.step(now, input, &mut it.shard, &mut it.effects)
-        })
+        self.checked(node, |now, it| it.router.step(now, input, &mut it.shard, &mut it.effects))
     }
 
     /// Calls the process at its local time, then checks the invariants.
@@ -154,29 +131,14 @@ impl World<'_> {
         node: Party,
         call: impl FnOnce(Nanos, &mut Process),
     ) -> Result<(), Crashed> {
-        let Self {
-            nodes,
-            oracle,
-            marks,
-            now,
-            trace,
-            swarm,
-            burst_swarm,
-            rng,
-            in_burst,
-            ..
-        } = self;
-        let process = nodes[node]
-            .process
-            .as_mut()
-            .expect("the process is running");
+        let Self { nodes, oracle, marks, now, trace, swarm, burst_swarm, rng, in_burst, .. } = self;
+        let process = nodes[node].process.as_mut().expect("the process is running");
         let local = process.clock.local(*now);
         let pulled = process.shard.pulled_count();
         let joined = process.shard.joined_count();
         let moved = process.shard.balance_move_count();
         call(local, process);
-        self.balance_moves
-            .extend((moved..process.shard.balance_move_count()).map(|_| *now));
+        self.balance_moves.extend((moved..process.shard.balance_move_count()).map(|_| *now));
         marks.chunks_pulled += process.shard.pulled_count() - pulled;
         marks.fragments_joined += process.shard.joined_count() - joined;
         marks.steps += 1;
@@ -282,11 +244,7 @@ impl World<'_> {
                 }
                 // This text is sent, so changing it changes the digests.
                 let detail = "not wanted any more";
-                let input = Input::ConnectionRefused {
-                    connection,
-                    reason,
-                    detail,
-                };
+                let input = Input::ConnectionRefused { connection, reason, detail };
                 self.step(node, input)
             }
             Arrival::Envelope(envelope) => {
@@ -296,17 +254,12 @@ impl World<'_> {
                     format_args!("{} bytes", envelope.size()),
                 );
                 self.checked(node, |now, it| {
-                    it.router
-                        .receive(now, *envelope, &mut it.shard, &mut it.effects)
+                    it.router.receive(now, *envelope, &mut it.shard, &mut it.effects)
                 })
             }
-            Arrival::Input(connection, Some(frame)) => self.step(
-                node,
-                Input::Frame {
-                    connection,
-                    frame: &frame.frame(),
-                },
-            ),
+            Arrival::Input(connection, Some(frame)) => {
+                self.step(node, Input::Frame { connection, frame: &frame.frame() })
+            }
             Arrival::Input(connection, None) => {
                 self.step(node, Input::ConnectionClosed(connection))
             }
@@ -376,10 +329,7 @@ impl World<'_> {
     }
 
     fn find_link(&mut self, node: Party, stream: StreamId) -> Option<&mut Link> {
-        self.process(node)
-            .links
-            .iter_mut()
-            .find(|link| link.is_of(stream))
+        self.process(node).links.iter_mut().find(|link| link.is_of(stream))
     }
 
     fn on_bytes(
@@ -408,13 +358,7 @@ impl World<'_> {
                     self.trace.mix(u64::from(frame.header.body_sum));
                     let text = format_args!("{} on connection {connection}", frame.kind());
                     self.trace.emit(trace::Lane::Node(node), "hears", text);
-                    self.step(
-                        node,
-                        Input::Frame {
-                            connection,
-                            frame: &frame,
-                        },
-                    )?;
+                    self.step(node, Input::Frame { connection, frame: &frame })?;
                 }
                 Ok(None) => break None,
                 Err(refusal) => break Some(refusal),
@@ -426,18 +370,9 @@ impl World<'_> {
         }
         match refused {
             Some(refusal) => {
-                assert!(
-                    has_corruption,
-                    "an uncorrupted frame is rejected: {refusal}"
-                );
+                assert!(has_corruption, "an uncorrupted frame is rejected: {refusal}");
                 self.marks.corruptions_refused += 1;
-                self.step(
-                    node,
-                    Input::StreamRefused {
-                        connection,
-                        refusal,
-                    },
-                )
+                self.step(node, Input::StreamRefused { connection, refusal })
             }
             None => Ok(()),
         }
@@ -459,9 +394,7 @@ impl World<'_> {
 
     fn perform(&mut self, node: Party) -> Result<(), Crashed> {
         let process = self.process(node);
-        process
-            .router
-            .collect(&mut process.shard, &mut process.effects);
+        process.router.collect(&mut process.shard, &mut process.effects);
         let mut list = std::mem::take(&mut process.effects.list);
         for effect in list.drain(..) {
             self.perform_one(node, effect);

@@ -27,11 +27,7 @@ pub(crate) fn check(workload: &Workload, disk: &Disk, truth: &Recovered, found: 
             let ours = sum_at(group, last).expect("the last block exists");
             assert_eq!(ours, sum, "group {id} block {last} above {}", base.index);
         }
-        let acknowledged = workload
-            .acknowledged
-            .get(&id.0)
-            .copied()
-            .unwrap_or_default();
+        let acknowledged = workload.acknowledged.get(&id.0).copied().unwrap_or_default();
         let end = group.tail.next_offset().0;
         assert!(
             end >= acknowledged,
@@ -41,10 +37,7 @@ pub(crate) fn check(workload: &Workload, disk: &Disk, truth: &Recovered, found: 
         // leader, so check the latest trim instead of the start.
         let trimmed = workload.trimmed.get(&id.0).copied().unwrap_or_default();
         let (start, latest) = (group.trims.start().0, group.trims.latest().0);
-        assert!(
-            latest >= trimmed,
-            "group {id}: trimmed to {trimmed}, found {latest}"
-        );
+        assert!(latest >= trimmed, "group {id}: trimmed to {trimmed}, found {latest}");
         assert!(start <= end && latest <= truth.trims.latest().0);
     }
     for (id, acknowledged) in &workload.acknowledged {
@@ -78,9 +71,5 @@ fn audit(disk: &Disk, group: GroupId, checkpoint: Option<&Checkpoint>) {
         audit.segment(number, end, SegmentPieces::new(size, read));
     }
     let found = audit.finish(Some(checkpoint.base()));
-    assert!(
-        found.faults.is_empty(),
-        "group {group}: {:#?}",
-        found.faults
-    );
+    assert!(found.faults.is_empty(), "group {group}: {:#?}", found.faults);
 }

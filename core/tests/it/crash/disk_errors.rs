@@ -58,13 +58,7 @@ struct Outcome {
 
 impl Run {
     fn new() -> Self {
-        Self {
-            workload: Workload::new(3),
-            count: 0,
-            turn_count: 0,
-
-            refused_count: 0,
-        }
+        Self { workload: Workload::new(3), count: 0, turn_count: 0, refused_count: 0 }
     }
 
     /// Appends records and completes writes, stopping before write number `until`.
@@ -72,10 +66,7 @@ impl Run {
         while self.count < until {
             let before = self.turn_count;
             while self.workload.node.pending.is_empty() {
-                assert!(
-                    self.turn_count < before + 100,
-                    "the node has stopped writing"
-                );
+                assert!(self.turn_count < before + 100, "the node has stopped writing");
                 self.turn();
             }
             while !self.workload.node.pending.is_empty() && self.count < until {
@@ -128,10 +119,7 @@ impl Run {
     fn assert_progress(&mut self) {
         let before = self.acknowledged();
         self.run_until(self.count + AFTER_COUNT);
-        assert!(
-            self.acknowledged() > before,
-            "the node has stopped acknowledging"
-        );
+        assert!(self.acknowledged() > before, "the node has stopped acknowledging");
         self.complete_all();
         self.check();
     }
@@ -185,24 +173,16 @@ fn fault_points() -> impl Iterator<Item = u64> {
 fn an_io_error_at_any_write_loses_nothing_acknowledged() {
     let outcome: Vec<_> = fault_points().map(|at| play(at, Fault::Error)).collect();
     let segment_count = outcome.iter().filter(|outcome| outcome.is_segment).count();
-    println!(
-        "{} writes failed, of which {segment_count} were segment writes",
-        outcome.len()
-    );
+    println!("{} writes failed, of which {segment_count} were segment writes", outcome.len());
     assert!(segment_count > 0, "no segment write failed");
 }
 
 #[test]
 fn appends_resume_after_a_full_disk_at_any_write() {
     let turn_count = FULL_TURN_COUNT;
-    let outcome: Vec<_> = fault_points()
-        .map(|at| play(at, Fault::Full { turn_count }))
-        .collect();
+    let outcome: Vec<_> = fault_points().map(|at| play(at, Fault::Full { turn_count })).collect();
     let refused_count: u64 = outcome.iter().map(|outcome| outcome.refused_count).sum();
-    println!(
-        "{} times full, {refused_count} writes refused",
-        outcome.len()
-    );
+    println!("{} times full, {refused_count} writes refused", outcome.len());
     assert!(
         outcome.iter().all(|outcome| outcome.refused_count > 0),
         "a run never hit the full disk"
@@ -212,8 +192,5 @@ fn appends_resume_after_a_full_disk_at_any_write() {
 #[test]
 fn a_disk_that_is_full_for_long_refuses_appends() {
     let outcome = play(WRITE_COUNT / 10, Fault::Full { turn_count: 4_000 });
-    assert!(
-        outcome.has_reported_full,
-        "no append was refused with `DiskFull`"
-    );
+    assert!(outcome.has_reported_full, "no append was refused with `DiskFull`");
 }

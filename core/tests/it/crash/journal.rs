@@ -60,12 +60,7 @@ struct Scratch<'w> {
 
 impl<'w> Scratch<'w> {
     fn new(world: &'w World, base: &Image) -> Self {
-        Self {
-            world,
-            base: base.clone(),
-            image: base.clone(),
-            known: BTreeMap::new(),
-        }
+        Self { world, base: base.clone(), image: base.clone(), known: BTreeMap::new() }
     }
 
     fn revert(&mut self, parts: &[Part]) {
@@ -85,15 +80,9 @@ impl<'w> Scratch<'w> {
         };
         let head = recovered.journal.head();
         // Recovered data only counts as durable once the new generation's opening flush is stored.
-        let promised = if self.world.journal.is_open() {
-            durable
-        } else {
-            recovered.journal.promised()
-        };
-        assert!(
-            head >= promised,
-            "durable through {promised}, found up to {head}"
-        );
+        let promised =
+            if self.world.journal.is_open() { durable } else { recovered.journal.promised() };
+        assert!(head >= promised, "durable through {promised}, found up to {head}");
         match self.known.get(&head) {
             Some(known) => assert_same(known, &recovered.groups),
             None => {
@@ -323,10 +312,7 @@ fn every_crash_state_recovers_to_a_prefix_of_the_writes() {
     ];
     if wanted >= 100_000 {
         for kind in kinds {
-            assert!(
-                coverage.in_flight.contains_key(kind),
-                "{kind} was never in flight"
-            );
+            assert!(coverage.in_flight.contains_key(kind), "{kind} was never in flight");
         }
         assert_eq!(coverage.runs_max, RUN_COUNT_MAX);
     }

@@ -92,11 +92,9 @@ fn explore(workload: &Workload, coverage: &mut Coverage) {
     let truth = recovered(&complete);
     // An empty write at the new end extends a segment without its data.
     let new_size = |piece: &Piece| match *piece {
-        Piece::Write(file @ File::Segment(..), ..) => Some(Piece::Write(
-            file,
-            complete.files[&file].len() as u64,
-            Bytes::new(),
-        )),
+        Piece::Write(file @ File::Segment(..), ..) => {
+            Some(Piece::Write(file, complete.files[&file].len() as u64, Bytes::new()))
+        }
         _ => None,
     };
     let new_sizes: Vec<Piece> = pieces.iter().filter_map(new_size).collect();
@@ -139,11 +137,7 @@ fn search(wanted: u64) -> Coverage {
             workload.turn();
             let is_common = |it: &Effect| matches!(it, Effect::Store(store) if !holds_trim(store));
             let is_rare = !workload.node.pending.iter().all(is_common);
-            let is_due = if is_rare {
-                turn % 3 == 0
-            } else {
-                turn % 41 == 0
-            };
+            let is_due = if is_rare { turn % 3 == 0 } else { turn % 41 == 0 };
             if is_due && (1..=piece_count_max).contains(&workload.node.pieces().len()) {
                 explore(&workload, &mut coverage);
             }
@@ -158,10 +152,7 @@ fn search(wanted: u64) -> Coverage {
                 workload.crash();
             }
         }
-        assert!(
-            workload.acknowledged.values().sum::<u64>() > 0,
-            "no append was acknowledged"
-        );
+        assert!(workload.acknowledged.values().sum::<u64>() > 0, "no append was acknowledged");
         seed += 1;
     }
     coverage
@@ -174,17 +165,11 @@ fn journal_and_segments_form_one_chain_in_every_crash_state() {
     println!("{coverage:#?}");
     assert!(coverage.states >= wanted);
     for kind in ["journal", "segment grown", "both", "removal"] {
-        assert!(
-            coverage.in_flight.contains_key(kind),
-            "{kind} was never in flight"
-        );
+        assert!(coverage.in_flight.contains_key(kind), "{kind} was never in flight");
     }
     if wanted >= SAMPLE_COUNT_MAX {
         for kind in ["seal", "segment rolled", "trim"] {
-            assert!(
-                coverage.in_flight.contains_key(kind),
-                "{kind} was never in flight"
-            );
+            assert!(coverage.in_flight.contains_key(kind), "{kind} was never in flight");
         }
         assert!(coverage.writes_max >= 3);
     }
@@ -222,11 +207,7 @@ fn logs_that_share_a_journal_file_survive_every_crash_state() {
         run_hot_logs(seed, Level::V5, |workload| {
             let node = &workload.node;
             let is_linking = node.pending.iter().any(|it| node.share_of(it).is_some());
-            turns_left = if is_linking {
-                4
-            } else {
-                turns_left.saturating_sub(1)
-            };
+            turns_left = if is_linking { 4 } else { turns_left.saturating_sub(1) };
             if turns_left == 0 {
                 return;
             }

@@ -85,9 +85,7 @@ impl Workload {
         let size = *self.rng.pick(&[20, 300, 4000, 9000]);
         let payload = record(size, self.rng.below(256) as u8);
         let sequence = self.next_sequence.entry(group).or_default();
-        let request = self
-            .node
-            .send_append(group, (5, self.epoch), *sequence, &payload);
+        let request = self.node.send_append(group, (5, self.epoch), *sequence, &payload);
         *sequence += 1;
         self.requests.insert(request, group);
     }
@@ -115,10 +113,7 @@ impl Workload {
         let node = &mut self.node;
         assert_eq!(node.notices, [""; 0]);
         assert!(node.outbox.is_empty() && node.closed.is_empty());
-        assert_eq!(
-            (node.disk.failed_read_count, node.disk.rebuild_count),
-            (0, 0)
-        );
+        assert_eq!((node.disk.failed_read_count, node.disk.rebuild_count), (0, 0));
         // Recovery must find everything without the help of the durable-LSN marker.
         node.disk.files.remove(&File::Marker);
         // A deletion of no file is not a crash point.

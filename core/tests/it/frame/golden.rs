@@ -49,10 +49,7 @@ fn golden_frames_are_written_byte_for_byte_and_read_back_the_same() {
         let golden = bytes_of(&golden(&name(&sample), &hex(&sample)));
         let mut assembler = Assembler::new(TagPolicy::Exact(tag()));
         assembler.push(golden.clone());
-        let frame = assembler
-            .next()
-            .unwrap()
-            .expect("a golden file is a whole frame");
+        let frame = assembler.next().unwrap().expect("a golden file is a whole frame");
         assert_eq!(frame.kind(), sample.kind);
         assert_eq!(frame.payload().contiguous(), sample.payload);
         assert_eq!(written_back(&frame), golden);
@@ -77,10 +74,7 @@ fn the_format_document_has_every_kind_code_and_golden_hello() {
             (min, max) => format!("{min}–{max}"),
         };
         assert_eq!(documented.split(" | ").nth(1), Some(&*size), "{kind:?}");
-        assert!(
-            document.contains(&format!("**{} {kind:?}**, ", kind.code())),
-            "{kind:?}: no body"
-        );
+        assert!(document.contains(&format!("**{} {kind:?}**, ", kind.code())), "{kind:?}: no body");
     }
     macro_rules! assert_codes {
         ($($name:ident($width:ident)),*) => {$(
@@ -110,19 +104,13 @@ fn the_format_document_has_every_kind_code_and_golden_hello() {
         Lane(u8)
     );
     for line in hex(&samples()[0]).lines().skip(1) {
-        assert!(
-            document.contains(line),
-            "the document's hello is not the golden one"
-        );
+        assert!(document.contains(line), "the document's hello is not the golden one");
     }
 }
 
 /// Decodes the frame into owned structs and encodes it again.
 fn written_back(frame: &Frame<'_>) -> Vec<u8> {
-    let claim = PayloadClaim {
-        size: frame.header.payload_size,
-        sum: frame.header.payload_sum,
-    };
+    let claim = PayloadClaim { size: frame.header.payload_size, sum: frame.header.payload_sum };
     let mut out = BytesMut::new();
     let mut writer = FrameWriter::new(tag());
     macro_rules! write_back {

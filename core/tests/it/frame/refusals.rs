@@ -36,10 +36,7 @@ fn refusal(bytes: &[u8]) -> Option<Refusal> {
 }
 
 fn sample(kind: Kind) -> Sample {
-    samples()
-        .into_iter()
-        .find(|sample| sample.kind == kind)
-        .expect("every kind has a sample")
+    samples().into_iter().find(|sample| sample.kind == kind).expect("every kind has a sample")
 }
 
 /// The sample frame of `kind` with `value` written at `at` and its checksums recomputed.
@@ -59,10 +56,7 @@ fn each_kind_of_invalid_frame_has_its_own_refusal() {
 
     let mut bytes = good.clone();
     bytes[0] = b'X';
-    let not_a_frame = Refusal::NotAFrame {
-        found: *b"XNGW",
-        stranger: Stranger::Unknown,
-    };
+    let not_a_frame = Refusal::NotAFrame { found: *b"XNGW", stranger: Stranger::Unknown };
     assert_eq!(refusal(&bytes), Some(not_a_frame));
 
     let mut bytes = good.clone();
@@ -71,27 +65,16 @@ fn each_kind_of_invalid_frame_has_its_own_refusal() {
 
     let unknown_version = Some(Refusal::UnknownVersion { found: 2 });
     assert_eq!(refusal(&changed(kind, 8, &[2])), unknown_version);
-    assert_eq!(
-        refusal(&changed(kind, 9, &[200])),
-        Some(Refusal::UnknownKind { found: 200 })
-    );
+    assert_eq!(refusal(&changed(kind, 9, &[200])), Some(Refusal::UnknownKind { found: 200 }));
 
     let oversized = changed(kind, 12, &u32::MAX.to_le_bytes());
     let size_max = 48;
-    let body_oversized = Refusal::BodyOversized {
-        kind,
-        size: u32::MAX,
-        size_max,
-    };
+    let body_oversized = Refusal::BodyOversized { kind, size: u32::MAX, size_max };
     assert_eq!(refusal(&oversized), Some(body_oversized));
 
     let size_max = kind.payload_size_max() as u32;
     let oversized = changed(kind, 16, &(size_max + 1).to_le_bytes());
-    let payload_oversized = Refusal::PayloadOversized {
-        kind,
-        size: size_max + 1,
-        size_max,
-    };
+    let payload_oversized = Refusal::PayloadOversized { kind, size: size_max + 1, size_max };
     assert_eq!(refusal(&oversized), Some(payload_oversized));
 
     let found = [1, 2, 3, 4];
@@ -106,17 +89,9 @@ fn each_kind_of_invalid_frame_has_its_own_refusal() {
 
     // Corrupt the vector length in the last bytes of a `Refused` body.
     let malformed = changed(Kind::Refused, HEADER_SIZE + 20 + 4, &[0xFF; 4]);
-    assert_eq!(
-        refusal(&malformed),
-        Some(Refusal::Malformed {
-            kind: Kind::Refused
-        })
-    );
+    assert_eq!(refusal(&malformed), Some(Refusal::Malformed { kind: Kind::Refused }));
 
-    let truncated = Refusal::Truncated {
-        held: good.len() - 1,
-        needed: good.len(),
-    };
+    let truncated = Refusal::Truncated { held: good.len() - 1, needed: good.len() };
     assert_eq!(refusal(&good[..good.len() - 1]), Some(truncated));
 }
 
@@ -124,18 +99,11 @@ fn each_kind_of_invalid_frame_has_its_own_refusal() {
 fn reserved_fields_and_padding_must_be_zero() {
     let refused = |place| Some(Refusal::ReservedBits { place });
     for at in [10, 11] {
-        assert_eq!(
-            refusal(&changed(Kind::Append, at, &[1])),
-            refused(Reserved::Header)
-        );
+        assert_eq!(refusal(&changed(Kind::Append, at, &[1])), refused(Reserved::Header));
     }
     for kind in Kind::ALL {
         let refusal = refusal(&changed(*kind, 20, &[1]));
-        let expected = if kind.has_payload_sum() {
-            None
-        } else {
-            refused(Reserved::PayloadSum)
-        };
+        let expected = if kind.has_payload_sum() { None } else { refused(Reserved::PayloadSum) };
         assert_eq!(refusal, expected, "{kind}");
     }
     let ended = sample(Kind::ReferralEnd);
@@ -172,21 +140,12 @@ fn http_and_tls_are_recognised_by_their_first_four_bytes() {
     for bytes in http {
         assert_eq!(stranger(bytes), Stranger::Http);
     }
-    assert_eq!(
-        stranger(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01]),
-        Stranger::Tls
-    );
+    assert_eq!(stranger(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01]), Stranger::Tls);
     assert_eq!(stranger(&[0x16, 0x03, 0x03, 0x00]), Stranger::Tls);
     assert_eq!(stranger(&[0x16, 0x04, 0x03, 0x00]), Stranger::Unknown);
     assert_eq!(stranger(b"SSH-2.0-OpenSSH"), Stranger::Unknown);
     assert_eq!(stranger(&[0; 64]), Stranger::Unknown);
-    assert_eq!(
-        refusal(b"GET"),
-        Some(Refusal::Truncated {
-            held: 3,
-            needed: HEADER_SIZE
-        })
-    );
+    assert_eq!(refusal(b"GET"), Some(Refusal::Truncated { held: 3, needed: HEADER_SIZE }));
 }
 
 #[test]
@@ -197,28 +156,15 @@ fn an_oversized_frame_is_refused_at_its_header() {
         assembler.push(bytes[..HEADER_SIZE - 1].to_vec());
         assert!(assembler.next().unwrap().is_none());
         assembler.push(bytes[HEADER_SIZE - 1..HEADER_SIZE].to_vec());
-        assert!(
-            matches!(assembler.next(), Err(Refusal::BodyOversized { .. })),
-            "{kind}"
-        );
+        assert!(matches!(assembler.next(), Err(Refusal::BodyOversized { .. })), "{kind}");
         assert_eq!(assembler.held_size(), 0);
 
-        let bytes = changed(
-            *kind,
-            16,
-            &(kind.payload_size_max() as u32 + 1).to_le_bytes(),
-        );
+        let bytes = changed(*kind, 16, &(kind.payload_size_max() as u32 + 1).to_le_bytes());
         let oversized = refusal(&bytes[..HEADER_SIZE]);
-        assert!(
-            matches!(oversized, Some(Refusal::PayloadOversized { .. })),
-            "{kind}"
-        );
+        assert!(matches!(oversized, Some(Refusal::PayloadOversized { .. })), "{kind}");
 
         let bytes = changed(*kind, 12, &(body_size_min(*kind) as u32 - 1).to_le_bytes());
-        assert_eq!(
-            refusal(&bytes[..HEADER_SIZE]),
-            Some(Refusal::Malformed { kind: *kind })
-        );
+        assert_eq!(refusal(&bytes[..HEADER_SIZE]), Some(Refusal::Malformed { kind: *kind }));
     }
 }
 
@@ -227,10 +173,7 @@ fn a_misplaced_frame_is_refused_at_its_header() {
     let mut assembler = assembler();
     assembler.set_gate(Gate::Hello);
     assembler.push(sample(Kind::Append).bytes[..HEADER_SIZE].to_vec());
-    let early = Refusal::Misplaced {
-        kind: Kind::Append,
-        lane: None,
-    };
+    let early = Refusal::Misplaced { kind: Kind::Append, lane: None };
     assert_eq!(assembler.next().err(), Some(early));
     assert_eq!(early.reason(), RefusedReason::HelloMisplaced);
     assert_eq!(assembler.held_size(), 0, "the refused frame is buffered");
@@ -245,10 +188,7 @@ fn a_misplaced_frame_is_refused_at_its_header() {
         let mut assembler = self::assembler();
         assembler.push(tagged(tag(), &hello()));
         assembler.push(sample(kind).bytes[..HEADER_SIZE].to_vec());
-        assert!(
-            assembler.next().unwrap().is_some(),
-            "the gate is still open"
-        );
+        assert!(assembler.next().unwrap().is_some(), "the gate is still open");
         assembler.set_gate(Gate::Lane(lane));
         let lane = Some(lane);
         let refusal = assembler.next().err();
@@ -261,27 +201,18 @@ fn a_misplaced_frame_is_refused_at_its_header() {
 #[test]
 fn every_payload_size_up_to_two_alignments_reads_back() {
     for size in 0..=33 {
-        let sample = frame(
-            &ringwood_core::frame::client::Append::default(),
-            &filled(size),
-        );
+        let sample = frame(&ringwood_core::frame::client::Append::default(), &filled(size));
         assert!(sample.bytes.len().is_multiple_of(16));
         let mut assembler = assembler();
         assembler.push(sample.bytes);
-        assert_eq!(
-            assembler.next().unwrap().unwrap().payload().contiguous(),
-            filled(size)
-        );
+        assert_eq!(assembler.next().unwrap().unwrap().payload().contiguous(), filled(size));
     }
 }
 
 #[test]
 fn every_body_size_up_to_the_largest_reads_back() {
     for size in (0..=65).chain(DETAIL_SIZE_MAX - 17..=DETAIL_SIZE_MAX) {
-        let refused = Refused {
-            detail: filled(size),
-            reason: 1,
-        };
+        let refused = Refused { detail: filled(size), reason: 1 };
         let mut assembler = assembler();
         assembler.push(frame(&refused, &[]).bytes);
         let Ok(Message::Refused(body)) = assembler.next().unwrap().unwrap().message() else {
@@ -290,33 +221,9 @@ fn every_body_size_up_to_the_largest_reads_back() {
         assert_eq!(Refused::owned(body), Ok(refused));
     }
     let beats = vec![Beat::default(); GROUP_COUNT_MAX];
-    assert_eq!(
-        refusal(
-            &frame(
-                &Heartbeat {
-                    beats,
-                    ..Heartbeat::default()
-                },
-                &[]
-            )
-            .bytes
-        ),
-        None
-    );
+    assert_eq!(refusal(&frame(&Heartbeat { beats, ..Heartbeat::default() }, &[]).bytes), None);
     let acks = vec![BeatAck::default(); GROUP_COUNT_MAX];
-    assert_eq!(
-        refusal(
-            &frame(
-                &HeartbeatAck {
-                    acks,
-                    ..HeartbeatAck::default()
-                },
-                &[]
-            )
-            .bytes
-        ),
-        None
-    );
+    assert_eq!(refusal(&frame(&HeartbeatAck { acks, ..HeartbeatAck::default() }, &[]).bytes), None);
 }
 
 #[test]
@@ -373,26 +280,14 @@ fn cluster_tags_are_accepted_according_to_the_policy() {
     let newcomer = || tagged(unknown, &Hello::default());
     let ack = |tag| tagged(tag, &HeartbeatAck::default());
 
-    assert!(passes(
-        TagPolicy::Exact(own),
-        &[tagged(own, &hello()), ack(own)]
-    ));
+    assert!(passes(TagPolicy::Exact(own), &[tagged(own, &hello()), ack(own)]));
     assert!(!passes(TagPolicy::Exact(own), &[newcomer()]));
     assert!(!passes(TagPolicy::Exact(own), &[ack(other)]));
-    assert!(
-        !passes(TagPolicy::Exact(unknown), &[ack(unknown)]),
-        "the zero tag matched a cluster"
-    );
+    assert!(!passes(TagPolicy::Exact(unknown), &[ack(unknown)]), "the zero tag matched a cluster");
 
-    assert!(passes(
-        TagPolicy::ExactOrHello(own),
-        &[newcomer(), ack(own)]
-    ));
+    assert!(passes(TagPolicy::ExactOrHello(own), &[newcomer(), ack(own)]));
     assert!(!passes(TagPolicy::ExactOrHello(own), &[ack(unknown)]));
-    assert!(!passes(
-        TagPolicy::ExactOrHello(own),
-        &[tagged(other, &hello())]
-    ));
+    assert!(!passes(TagPolicy::ExactOrHello(own), &[tagged(other, &hello())]));
 
     assert!(passes(TagPolicy::Learn, &[ack(other), ack(other)]));
     assert!(

@@ -39,12 +39,7 @@ pub(crate) fn tag() -> ClusterTag {
 
 pub(crate) fn frame<B: Body + std::fmt::Debug>(body: &B, payload: &[u8]) -> Sample {
     let text = format!("{body:?}");
-    Sample {
-        kind: B::KIND,
-        bytes: encode(body, payload).into(),
-        payload: payload.to_vec(),
-        text,
-    }
+    Sample { kind: B::KIND, bytes: encode(body, payload).into(), payload: payload.to_vec(), text }
 }
 
 /// Returns `size` non-zero bytes in which neighbours differ.
@@ -54,10 +49,7 @@ pub(crate) fn filled(size: usize) -> Vec<u8> {
 
 pub(crate) fn samples() -> Vec<Sample> {
     let all = [greetings(), between_nodes(), with_clients()].concat();
-    assert!(
-        all.iter().map(|sample| &sample.kind).eq(Kind::ALL),
-        "a kind has no sample"
-    );
+    assert!(all.iter().map(|sample| &sample.kind).eq(Kind::ALL), "a kind has no sample");
     all
 }
 
@@ -90,14 +82,8 @@ fn greetings() -> Vec<Sample> {
             })
             .collect(),
         logs: vec![
-            LogName {
-                group: 1,
-                name: b"log-0".to_vec(),
-            },
-            LogName {
-                group: 2,
-                name: b"orders".to_vec(),
-            },
+            LogName { group: 1, name: b"log-0".to_vec() },
+            LogName { group: 2, name: b"orders".to_vec() },
         ],
         version: 1,
     };
@@ -105,45 +91,17 @@ fn greetings() -> Vec<Sample> {
         reason: RefusedReason::WrongCluster.code(),
         detail: b"this is cluster dev".to_vec(),
     };
-    vec![
-        frame(&hello(), &[]),
-        frame(&welcome, &[]),
-        frame(&refused, &[]),
-    ]
+    vec![frame(&hello(), &[]), frame(&welcome, &[]), frame(&refused, &[])]
 }
 
 fn between_nodes() -> Vec<Sample> {
     let beats = vec![
-        Beat {
-            term: 5,
-            commit: 100,
-            durable: 101,
-            round: 7,
-            group: 1,
-        },
-        Beat {
-            term: 6,
-            commit: 200,
-            durable: 203,
-            round: 8,
-            group: 2,
-        },
+        Beat { term: 5, commit: 100, durable: 101, round: 7, group: 1 },
+        Beat { term: 6, commit: 200, durable: 203, round: 8, group: 2 },
     ];
     let acks = vec![
-        BeatAck {
-            term: 5,
-            round: 7,
-            durable: 100,
-            commit: 99,
-            group: 1,
-        },
-        BeatAck {
-            term: 9,
-            round: 8,
-            durable: 0,
-            commit: 0,
-            group: 2,
-        },
+        BeatAck { term: 5, round: 7, durable: 100, commit: 99, group: 1 },
+        BeatAck { term: 9, round: 8, durable: 0, commit: 0, group: 2 },
     ];
     let append = AppendEntries {
         term: 5,
@@ -163,14 +121,8 @@ fn between_nodes() -> Vec<Sample> {
         group: 1,
         matched: 0,
     };
-    let request = VoteRequest {
-        term: 6,
-        last_index: 102,
-        last_term: 5,
-        group: 1,
-        pre: 1,
-        transfer: 0,
-    };
+    let request =
+        VoteRequest { term: 6, last_index: 102, last_term: 5, group: 1, pre: 1, transfer: 0 };
     let reply = VoteReply {
         term: 6,
         voter_term: 5,
@@ -196,25 +148,9 @@ fn between_nodes() -> Vec<Sample> {
         skip: 4096,
         outcome: BlockOutcome::Found.code(),
     };
-    let restore = Restore {
-        term: 6,
-        start: 1200,
-        group: 1,
-    };
-    let told = BlockSum {
-        index: 97,
-        group: 1,
-        sum: 0x5152_5354,
-        is_told: 1,
-        is_asked: 0,
-    };
-    let asked = BlockSum {
-        index: 64,
-        group: 2,
-        sum: 0,
-        is_told: 0,
-        is_asked: 1,
-    };
+    let restore = Restore { term: 6, start: 1200, group: 1 };
+    let told = BlockSum { index: 97, group: 1, sum: 0x5152_5354, is_told: 1, is_asked: 0 };
+    let asked = BlockSum { index: 64, group: 2, sum: 0, is_told: 0, is_asked: 1 };
     vec![
         frame(
             &Heartbeat {
@@ -235,12 +171,7 @@ fn between_nodes() -> Vec<Sample> {
                 echo: 1_000_000_007,
                 epoch: 2 << 32 | 5,
                 acks,
-                fragments: vec![Fragment {
-                    index: 101,
-                    group: 1,
-                    size: 4096,
-                    sum: 0x6162_6364,
-                }],
+                fragments: vec![Fragment { index: 101, group: 1, size: 4096, sum: 0x6162_6364 }],
             },
             &[],
         ),
@@ -266,31 +197,12 @@ fn between_nodes() -> Vec<Sample> {
             },
             &[],
         ),
+        frame(&BlockSums { sums: vec![told, asked] }, &[]),
         frame(
-            &BlockSums {
-                sums: vec![told, asked],
-            },
+            &Referral { term: 6, first: 90, last: 970, source: 3, group: 1, sum: 0x5152_5354 },
             &[],
         ),
-        frame(
-            &Referral {
-                term: 6,
-                first: 90,
-                last: 970,
-                source: 3,
-                group: 1,
-                sum: 0x5152_5354,
-            },
-            &[],
-        ),
-        frame(
-            &ReferralEnd {
-                term: 6,
-                source: 3,
-                group: 1,
-            },
-            &[],
-        ),
+        frame(&ReferralEnd { term: 6, source: 3, group: 1 }, &[]),
     ]
 }
 
@@ -332,21 +244,10 @@ fn with_clients() -> Vec<Sample> {
         retry_after_us: 0,
         outcome: FetchOutcome::Ok.code(),
     };
-    let transfer = Transfer {
-        request: 74,
-        to: 3,
-        group: 1,
-    };
-    let transfer_reply = TransferReply {
-        request: 74,
-        leader: 3,
-        outcome: TransferOutcome::Done.code(),
-    };
-    let trim = TrimRequest {
-        request: 75,
-        before: 1200,
-        group: 1,
-    };
+    let transfer = Transfer { request: 74, to: 3, group: 1 };
+    let transfer_reply =
+        TransferReply { request: 74, leader: 3, outcome: TransferOutcome::Done.code() };
+    let trim = TrimRequest { request: 75, before: 1200, group: 1 };
     let trim_reply = TrimReply {
         request: 75,
         first_offset: 1200,
@@ -354,10 +255,7 @@ fn with_clients() -> Vec<Sample> {
         leader: 2,
         outcome: TrimOutcome::Done.code(),
     };
-    let accept_loss = AcceptLoss {
-        request: 76,
-        group: 1,
-    };
+    let accept_loss = AcceptLoss { request: 76, group: 1 };
     vec![
         frame(&append, records),
         frame(&append_reply, &[]),
@@ -405,21 +303,10 @@ fn status() -> Status {
         damage_healed: 1,
         version: b"0.1.0".to_vec(),
         peers: vec![
-            PeerStatus {
-                node: 1,
-                rtt_ns: 55_000,
-                connected: 1,
-            },
-            PeerStatus {
-                node: 3,
-                rtt_ns: 0,
-                connected: 0,
-            },
+            PeerStatus { node: 1, rtt_ns: 55_000, connected: 1 },
+            PeerStatus { node: 3, rtt_ns: 0, connected: 0 },
         ],
-        alarms: vec![
-            b"node-3 is not reachable".to_vec(),
-            b"disk 91% full".to_vec(),
-        ],
+        alarms: vec![b"node-3 is not reachable".to_vec(), b"disk 91% full".to_vec()],
         storage: b"RWF_DSYNC".to_vec(),
         groups: vec![group],
         progress: vec![

@@ -57,28 +57,14 @@ fn shifted(bytes: &[u8], shift: usize) -> Bytes {
 
 /// Four small frames. The second and fourth have payloads that need padding.
 fn small_stream() -> Bytes {
-    let append = Append {
-        request: 1,
-        record_count: 1,
-        ..Append::default()
-    };
+    let append = Append { request: 1, record_count: 1, ..Append::default() };
     let frames = [
         frame(&hello(), &[]),
         frame(&append, b"\x03\0\0\0abc"),
         frame(&TimeoutNow { term: 3, group: 4 }, &[]),
-        frame(
-            &AppendEntries {
-                count: 1,
-                ..AppendEntries::default()
-            },
-            &filled(17),
-        ),
+        frame(&AppendEntries { count: 1, ..AppendEntries::default() }, &filled(17)),
     ];
-    frames
-        .into_iter()
-        .flat_map(|sample| sample.bytes)
-        .collect::<Vec<u8>>()
-        .into()
+    frames.into_iter().flat_map(|sample| sample.bytes).collect::<Vec<u8>>().into()
 }
 
 #[test]
@@ -88,16 +74,9 @@ fn a_stream_cut_once_or_twice_anywhere_yields_the_same_frames() {
     assert_eq!(whole.len(), 4);
     for first in 0..=stream.len() {
         for second in first..=stream.len() {
-            let parts = [
-                stream.slice(..first),
-                stream.slice(first..second),
-                stream.slice(second..),
-            ];
-            assert_eq!(
-                seen_in(parts).unwrap(),
-                whole,
-                "cut at {first} and {second}"
-            );
+            let parts =
+                [stream.slice(..first), stream.slice(first..second), stream.slice(second..)];
+            assert_eq!(seen_in(parts).unwrap(), whole, "cut at {first} and {second}");
         }
     }
 }
@@ -118,10 +97,7 @@ fn a_stream_that_ends_within_a_payload_yields_the_partial_frame() {
         };
         cut_count += 1;
         let (kind, body, payload) = &whole[seen.len()];
-        assert_eq!(
-            (frame.kind(), &format!("{:?}", frame.message().unwrap())),
-            (*kind, body)
-        );
+        assert_eq!((frame.kind(), &format!("{:?}", frame.message().unwrap())), (*kind, body));
         let came = frame.payload().contiguous();
         assert!(!came.is_empty() && payload.starts_with(&came));
     }
@@ -142,35 +118,13 @@ fn a_partial_frame_with_a_corrupt_body_is_not_returned() {
 
 #[test]
 fn a_stream_reads_the_same_at_every_alignment_and_chunk_size() {
-    let stream = samples()
-        .into_iter()
-        .flat_map(|sample| sample.bytes)
-        .collect::<Vec<u8>>();
+    let stream = samples().into_iter().flat_map(|sample| sample.bytes).collect::<Vec<u8>>();
     let whole = seen_in([shifted(&stream, 0)]).unwrap();
     assert_eq!(whole.len(), Kind::ALL.len());
     for shift in 0..FRAME_ALIGN {
-        for grain in [
-            1,
-            2,
-            3,
-            7,
-            15,
-            16,
-            17,
-            31,
-            32,
-            33,
-            64,
-            100,
-            500,
-            stream.len(),
-        ] {
+        for grain in [1, 2, 3, 7, 15, 16, 17, 31, 32, 33, 64, 100, 500, stream.len()] {
             let chunks = stream.chunks(grain).map(|chunk| shifted(chunk, shift));
-            assert_eq!(
-                seen_in(chunks).unwrap(),
-                whole,
-                "{grain} bytes each, {shift} off"
-            );
+            assert_eq!(seen_in(chunks).unwrap(), whole, "{grain} bytes each, {shift} off");
         }
     }
 }
@@ -189,9 +143,7 @@ fn a_body_is_read_in_place_if_aligned_and_copied_otherwise() {
         let address = std::ptr::from_ref(body).addr();
         assert!(address.is_multiple_of(8));
         assert_eq!(
-            chunk
-                .as_ptr_range()
-                .contains(&std::ptr::without_provenance(address)),
+            chunk.as_ptr_range().contains(&std::ptr::without_provenance(address)),
             shift == 0
         );
     }
@@ -214,10 +166,7 @@ fn a_payload_stays_in_the_chunks_it_arrived_in() {
     let frame = assembler.next().unwrap().unwrap();
     assert_eq!(frame.payload().chunks().count(), parts.len());
     for (chunk, part) in frame.payload().chunks().zip(&parts) {
-        assert!(
-            part.as_ptr_range().contains(&chunk.as_ptr()),
-            "a payload was copied"
-        );
+        assert!(part.as_ptr_range().contains(&chunk.as_ptr()), "a payload was copied");
     }
     assert!(assembler.next().unwrap().is_none());
     assert_eq!(assembler.take_released().count(), parts.len());
@@ -233,18 +182,10 @@ fn a_large_frame_in_small_chunks_holds_few_buffers() {
         assembler.push(stream.slice(at..stream.len().min(at + 1000)));
         pushed += 1;
         released += drain(&mut assembler, &mut seen).unwrap();
-        assert!(
-            pushed - released <= 32,
-            "{} buffers are held",
-            pushed - released
-        );
+        assert!(pushed - released <= 32, "{} buffers are held", pushed - released);
     }
     assert_eq!(pushed, released);
-    assert!(
-        seen.iter()
-            .map(|(_, _, payload)| payload)
-            .eq([&filled(300_000); 2])
-    );
+    assert!(seen.iter().map(|(_, _, payload)| payload).eq([&filled(300_000); 2]));
 }
 
 #[test]
@@ -261,10 +202,7 @@ fn a_held_back_frame_is_returned_again() {
     drain(&mut assembler, &mut seen).unwrap();
     assert_eq!(seen, seen_in([stream]).unwrap());
     assembler.hold_back();
-    assert!(
-        assembler.next().unwrap().is_none(),
-        "a consumed frame was returned again"
-    );
+    assert!(assembler.next().unwrap().is_none(), "a consumed frame was returned again");
 }
 
 #[test]
@@ -305,16 +243,8 @@ fn a_stream_that_ends_within_a_frame_is_truncated() {
         }
         let held = cut - begin;
         let size = ends.iter().find(|end| **end > cut).unwrap() - begin;
-        let needed = if held < HEADER_SIZE {
-            HEADER_SIZE
-        } else {
-            size
-        };
-        assert_eq!(
-            result,
-            Err(Refusal::Truncated { held, needed }),
-            "cut at {cut}"
-        );
+        let needed = if held < HEADER_SIZE { HEADER_SIZE } else { size };
+        assert_eq!(result, Err(Refusal::Truncated { held, needed }), "cut at {cut}");
     }
 }
 
@@ -340,14 +270,10 @@ fn random_bytes_are_refused_without_a_panic() {
     for seed in 1..=200 {
         let noise = Bytes::from(Noise::new(seed).bytes(64 << 10));
         let grain = 1 + Noise::new(seed).next() as usize % 5000;
-        let parts = (0..noise.len())
-            .step_by(grain)
-            .map(|at| noise.slice(at..noise.len().min(at + grain)));
+        let parts =
+            (0..noise.len()).step_by(grain).map(|at| noise.slice(at..noise.len().min(at + grain)));
         let refusal = seen_in(parts).unwrap_err();
-        assert!(
-            matches!(refusal, Refusal::NotAFrame { .. }),
-            "seed {seed}: {refusal}"
-        );
+        assert!(matches!(refusal, Refusal::NotAFrame { .. }), "seed {seed}: {refusal}");
     }
 }
 
@@ -394,10 +320,7 @@ fn a_random_body_with_valid_checksums_never_panics() {
             }
         }
     }
-    assert!(
-        accepted > 500 && malformed > 500,
-        "{accepted} accepted, {malformed} malformed"
-    );
+    assert!(accepted > 500 && malformed > 500, "{accepted} accepted, {malformed} malformed");
 }
 
 /// Recomputes the body and header checksums of a modified frame.

@@ -12,11 +12,7 @@ use crate::log::disk::{Rng, recover_image};
 use crate::log::node::{GROUP, Node, RING, voted};
 use crate::log::reappearing_data::recover_without;
 
-const HOLES: Doubt = Doubt {
-    log: false,
-    vote: false,
-    holes: true,
-};
+const HOLES: Doubt = Doubt { log: false, vote: false, holes: true };
 
 /// Writes `count` blocks in one run and makes it durable.
 fn put_run(node: &mut Node, count: usize) {
@@ -53,11 +49,7 @@ pub(crate) fn at(entry: &Entry) -> usize {
 }
 
 pub(crate) fn gap(entries: &[Entry], first: u64, last: u64) -> Hole {
-    Hole {
-        first: Index(first),
-        last: Index(last),
-        sum: entries[last as usize - 1].sum,
-    }
+    Hole { first: Index(first), last: Index(last), sum: entries[last as usize - 1].sum }
 }
 
 pub(crate) fn holes(recovered: &Recovered) -> Vec<Hole> {
@@ -109,10 +101,7 @@ fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
     assert_eq!(recovered.findings, [Finding::Gap { from: lsn, to }]);
     // The next flush's summary shows that the lost one held no vote.
     assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
-    assert_eq!(
-        recovered.journal.head(),
-        node.disk.recover().expect("valid").journal.head()
-    );
+    assert_eq!(recovered.journal.head(), node.disk.recover().expect("valid").journal.head());
 }
 
 /// The next flush summarises the lost one, so the gap is exact even for a log that wrote no later
@@ -158,11 +147,7 @@ fn two_lost_flushes_leave_the_log_end_unsure() {
     }
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let doubt = Doubt {
-        log: true,
-        vote: false,
-        holes: false,
-    };
+    let doubt = Doubt { log: true, vote: false, holes: false };
     assert_eq!((group.doubt, group.hard), (doubt, hard));
     assert_eq!(group.tail.last_index(), Index(1));
     assert!(group.pieces.is_none());
@@ -194,11 +179,7 @@ fn a_lost_truncation_is_detected_from_later_blocks() {
     let mut image = node.disk.visible.clone();
     image[0][truncating.place.lsn.0 as usize] ^= 1;
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
-    let expected = Hole {
-        first: Index(2),
-        last: Index(2),
-        sum: truncating.sum,
-    };
+    let expected = Hole { first: Index(2), last: Index(2), sum: truncating.sum };
     assert_eq!(holes(&recovered), [expected]);
     let pieces = recovered.groups[&GROUP].pieces.as_ref().expect("a gap");
     assert_eq!(pieces.entry(Index(3)), Some(&last));
@@ -218,15 +199,10 @@ fn gaps_accept_only_blocks_that_match_the_checksum_chain() {
     let mut recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = recovered.groups.get_mut(&GROUP).expect("the group exists");
     let pieces = group.pieces.as_mut().expect("a gap");
-    let place = Place {
-        lsn: Lsn(1 << 20),
-        offset: 64,
-    };
+    let place = Place { lsn: Lsn(1 << 20), offset: 64 };
     let taken = |range: std::ops::Range<usize>| -> Vec<_> {
         let found = bytes[range].iter().flat_map(|bytes| blocks(bytes));
-        found
-            .map(|block| (block.expect("a valid block"), place))
-            .collect()
+        found.map(|block| (block.expect("a valid block"), place)).collect()
     };
     assert!(!pieces.fill(&taken(1..3)), "block 4 is missing");
     assert!(!pieces.fill(&taken(4..5)), "the block is already present");
@@ -253,15 +229,8 @@ fn overwriting_a_gap_leaves_the_log_end_unsure() {
     node.put_durably(900);
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    assert_eq!(
-        (group.tail.last_index(), holes(&recovered)),
-        (Index(2), vec![])
-    );
-    let doubt = Doubt {
-        log: true,
-        vote: false,
-        holes: false,
-    };
+    assert_eq!((group.tail.last_index(), holes(&recovered)), (Index(2), vec![]));
+    let doubt = Doubt { log: true, vote: false, holes: false };
     assert_eq!(group.doubt, doubt);
 }
 
@@ -271,21 +240,13 @@ fn an_unreadable_sector_is_treated_as_local_damage() {
     let lsn = entries[1].place.lsn;
     let recovered = recover_without(&node.disk, &[lsn.0]).expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 2, 4)]);
-    let unreadable = Finding::Unreadable {
-        slot: 0,
-        position: lsn.0,
-        count: 1,
-    };
+    let unreadable = Finding::Unreadable { slot: 0, position: lsn.0, count: 1 };
     assert_eq!(recovered.findings.last(), Some(&unreadable));
     // A torn write cannot explain an unreadable sector at the journal's end. Both log and vote
     // become unsure, and the head skips the sector instead of overwriting it.
     let end = node.journal.durable();
     let recovered = recover_without(&node.disk, &[end.0]).expect("the journal recovers");
-    let doubt = Doubt {
-        log: true,
-        vote: true,
-        holes: false,
-    };
+    let doubt = Doubt { log: true, vote: true, holes: false };
     assert_eq!(recovered.groups[&GROUP].doubt, doubt);
     assert_eq!(recovered.doubt, doubt);
     assert_eq!(recovered.journal.head(), Lsn(end.0 + 4096));
@@ -305,9 +266,7 @@ fn recovery_terminates_when_reads_start_failing_midway() {
                 return Err(DiskFault { errno: 5 });
             }
             let position = position as usize;
-            Ok(image[slot as usize][position..position + size]
-                .to_vec()
-                .into())
+            Ok(image[slot as usize][position..position + size].to_vec().into())
         };
         // Some `good_count` makes the flush after the lost one readable at first and unreadable
         // later.
@@ -345,11 +304,7 @@ fn the_durable_lsn_marker_reveals_a_lost_last_flush() {
     let corruptions: [(usize, bool); 3] = [(0, false), (8, false), (at(&entries[3]) + 300, true)];
     for (byte, is_payload) in corruptions {
         let mut image = node.disk.visible.clone();
-        let byte = if is_payload {
-            byte
-        } else {
-            last.0 as usize + byte
-        };
+        let byte = if is_payload { byte } else { last.0 as usize + byte };
         image[0][byte] ^= 1;
         // Without the marker, the damage looks like a torn write that was never acknowledged.
         let recovered = recover_with(&node, &image, Lsn(0));
@@ -426,10 +381,7 @@ fn crash_leftovers_stay_discarded_when_the_opening_flush_is_lost() {
         let (next, found) = begin(node, &record);
         assert_eq!(found.journal.head(), record.durable_through);
         let group = &found.groups[&GROUP];
-        assert_eq!(
-            (group.doubt, group.pieces.is_some()),
-            (Doubt::default(), false)
-        );
+        assert_eq!((group.doubt, group.pieces.is_some()), (Doubt::default(), false));
         assert_eq!(group.tail.last_sum(), entries[0].sum);
         record = next.journal.persist_record();
         node = next;
@@ -444,11 +396,7 @@ fn the_durable_lsn_marker_reveals_a_wiped_journal() {
         file.fill(0);
     }
     let recovered = recover_with(&node, &node.disk.visible, end);
-    let doubt = Doubt {
-        log: true,
-        vote: true,
-        holes: false,
-    };
+    let doubt = Doubt { log: true, vote: true, holes: false };
     assert_eq!((recovered.doubt, recovered.groups.len()), (doubt, 0));
     assert_eq!(recovered.journal.head(), end);
     // Without a marker, an all-zero journal belongs to a new node.
@@ -548,10 +496,7 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             let is_whole = group.tail.last_index().0 == entries.len() as u64;
             let has_gap = group.pieces.is_some();
             assert_eq!(has_gap, group.doubt.holes, "seed {seed}");
-            assert!(
-                is_whole || has_gap || group.doubt.log,
-                "seed {seed}, round {round}"
-            );
+            assert!(is_whole || has_gap || group.doubt.log, "seed {seed}, round {round}");
             let has_vote = group.hard == intact.groups[&GROUP].hard;
             assert!(has_vote || group.doubt.vote, "seed {seed}, round {round}");
             for gap in holes(&recovered) {
@@ -569,8 +514,5 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             }
         }
     }
-    assert!(
-        healthy > 20 && holed > 100 && doubting > 50,
-        "{healthy} {holed} {doubting}"
-    );
+    assert!(healthy > 20 && holed > 100 && doubting > 50, "{healthy} {holed} {doubting}");
 }

@@ -44,16 +44,8 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn new(ring: Ring) -> Self {
         let zeros = vec![vec![0; ring.file_size as usize]; ring.file_count as usize];
-        let identity = Identity {
-            ring,
-            node_tag: 0x5EED_0001,
-        };
-        Self {
-            identity,
-            stable: zeros.clone(),
-            visible: zeros,
-            flying: Vec::new(),
-        }
+        let identity = Identity { ring, node_tag: 0x5EED_0001 };
+        Self { identity, stable: zeros.clone(), visible: zeros, flying: Vec::new() }
     }
 
     /// Starts a write. As `Store` requires, all files are synced before an opening flush.
@@ -124,13 +116,8 @@ pub(crate) fn recover_image(
     identity: &Identity,
     image: &[Vec<u8>],
 ) -> Result<Recovered, RecoveryError> {
-    recover(identity, &mut |slot,
-                            position,
-                            size|
-     -> Result<Bytes, DiskFault> {
+    recover(identity, &mut |slot, position, size| -> Result<Bytes, DiskFault> {
         let from = position as usize;
-        Ok(Bytes::copy_from_slice(
-            &image[slot as usize][from..from + size],
-        ))
+        Ok(Bytes::copy_from_slice(&image[slot as usize][from..from + size]))
     })
 }

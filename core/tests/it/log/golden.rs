@@ -64,9 +64,7 @@ fn block() -> BytesMut {
             epoch: Epoch(1),
             record_count: records.len() as u32,
         };
-        builder
-            .push(&mut buffer, &header, [&payload[..]].into_iter())
-            .expect("a valid append");
+        builder.push(&mut buffer, &header, [&payload[..]].into_iter()).expect("a valid append");
     }
     builder.finish(&mut buffer).expect("a block");
     buffer
@@ -115,14 +113,9 @@ fn flush_encoding_is_unchanged() {
     journal
         .copy_block(&Block::check(&block()).expect("a valid block"))
         .expect("the journal has room");
-    journal
-        .put_checkpoint(&checkpoint())
-        .expect("the journal has room");
+    journal.put_checkpoint(&checkpoint()).expect("the journal has room");
     journal.seal();
-    check(
-        "log_flush.hex",
-        &journal.run(lsn).expect("the run is sealed"),
-    );
+    check("log_flush.hex", &journal.run(lsn).expect("the run is sealed"));
 }
 
 fn segment_header() -> (SegmentHeader, BytesMut) {
@@ -154,10 +147,7 @@ fn segment_header() -> (SegmentHeader, BytesMut) {
 #[test]
 fn segment_header_encoding_is_unchanged() {
     let (header, state) = segment_header();
-    check(
-        "log_segment_head.hex",
-        &[&header.encode()[..], &state].concat().repeat(2),
-    );
+    check("log_segment_head.hex", &[&header.encode()[..], &state].concat().repeat(2));
 }
 
 #[test]

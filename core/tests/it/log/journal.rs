@@ -79,10 +79,7 @@ fn sealed_runs_are_read_from_memory_and_memory_is_bounded() {
     let mut node = Node::new();
     let entry = node.put(1000).expect("the journal has room");
     let bytes = node.journal.block(&entry).expect("the run is sealed");
-    assert_eq!(
-        Block::check(&bytes).expect("a valid block").header().index,
-        Index(1)
-    );
+    assert_eq!(Block::check(&bytes).expect("a valid block").header().index, Index(1));
     assert!(bytes.as_ptr().addr().is_multiple_of(16));
     // A reader that holds a slice of every run, and a disk that completes no write, cause
     // backpressure.
@@ -132,13 +129,7 @@ fn hard_states_of_one_step_go_into_the_announced_run() {
         // full.
         for vote in [None, Some(NodeId(1))] {
             assert_eq!(node.journal.run_lsn(), Some(lsn));
-            node.journal.put_hard_state(
-                GROUP,
-                HardState {
-                    term: Term(term),
-                    vote,
-                },
-            );
+            node.journal.put_hard_state(GROUP, HardState { term: Term(term), vote });
         }
         rolled += u32::from(node.journal.open_lsn() != Some(lsn));
     }

@@ -19,11 +19,7 @@ use ringwood_core::log::{Base, HardState, Journal, Place, Tail};
 
 use crate::log::disk::{Disk, Rng, recover_image};
 
-pub(crate) const RING: Ring = Ring {
-    file_size: 512 << 10,
-    file_count: 3,
-    run_size: 64 << 10,
-};
+pub(crate) const RING: Ring = Ring { file_size: 512 << 10, file_count: 3, run_size: 64 << 10 };
 const GROUPS: u64 = 4;
 
 #[derive(Clone)]
@@ -60,16 +56,11 @@ impl Model {
     }
 
     fn base(&self) -> Base {
-        self.checkpoint
-            .as_ref()
-            .map_or_else(Base::default, Checkpoint::base)
+        self.checkpoint.as_ref().map_or_else(Base::default, Checkpoint::base)
     }
 
     fn producers(&self) -> Producers {
-        let table = self
-            .checkpoint
-            .as_ref()
-            .map(|checkpoint| checkpoint.producers.clone());
+        let table = self.checkpoint.as_ref().map(|checkpoint| checkpoint.producers.clone());
         let mut producers = Producers::new(table.unwrap_or_default(), self.base().index);
         for bytes in self.blocks.values() {
             producers.note_block(&Block::check(bytes).expect("a valid block"));
@@ -107,9 +98,7 @@ struct Group {
 fn payload(rng: &mut Rng, size: u64) -> (u32, Vec<u8>) {
     let (mut payload, count) = (Vec::new(), 1 + rng.below(3));
     for _ in 0..count {
-        let record: Vec<u8> = (0..rng.below(size + 1))
-            .map(|_| rng.below(256) as u8)
-            .collect();
+        let record: Vec<u8> = (0..rng.below(size + 1)).map(|_| rng.below(256) as u8).collect();
         write_record(&mut payload, &record);
     }
     (count as u32, payload)
@@ -126,9 +115,7 @@ impl World {
             journal: Journal::open(recovered.journal),
             puts: Vec::new(),
             places: BTreeMap::new(),
-            live: (0..GROUPS)
-                .map(|id| (GroupId(id as u32), Group::new()))
-                .collect(),
+            live: (0..GROUPS).map(|id| (GroupId(id as u32), Group::new())).collect(),
             relocated: Vec::new(),
             built: Vec::new(),
             refused: 0,
@@ -167,11 +154,7 @@ impl World {
 
     /// Writes a block as a leader would: a few appends, or a no-op.
     fn lead(&mut self, group: GroupId) {
-        let kind = if self.rng.chance(6) {
-            BlockKind::NoOp
-        } else {
-            BlockKind::Records
-        };
+        let kind = if self.rng.chance(6) { BlockKind::NoOp } else { BlockKind::Records };
         let start = self.start(group, kind);
         let size = *self.rng.pick(&[10, 100, 3000, 8000]);
         let (mut count, mut bytes) = payload(&mut self.rng, size);
@@ -185,20 +168,12 @@ impl World {
                 break;
             };
             if self.rng.chance(5) {
-                let bad = AppendHeader {
-                    payload_sum: !header.payload_sum,
-                    ..header
-                };
-                self.journal
-                    .push_append(&bad, bytes.chunks(7))
-                    .expect_err("a wrong sum");
+                let bad = AppendHeader { payload_sum: !header.payload_sum, ..header };
+                self.journal.push_append(&bad, bytes.chunks(7)).expect_err("a wrong sum");
             } else {
-                self.journal
-                    .push_append(&header, bytes.chunks(900))
-                    .expect("a valid append");
+                self.journal.push_append(&header, bytes.chunks(900)).expect("a valid append");
                 let live = self.live.get_mut(&group).expect("a group");
-                live.producers
-                    .note(start.index, start.term, &header, next_offset);
+                live.producers.note(start.index, start.term, &header, next_offset);
                 next_offset.0 += u64::from(count);
             }
             if self.rng.chance(2) {
@@ -211,8 +186,7 @@ impl World {
         };
         // The bytes are not readable until the run is sealed; `see_sealed` copies them then.
         self.live.get_mut(&group).expect("a group").tail.push(entry);
-        self.puts
-            .push((entry.place.lsn, group, Put::Block(entry.place)));
+        self.puts.push((entry.place.lsn, group, Put::Block(entry.place)));
         self.built.push(entry.place);
     }
 
@@ -224,8 +198,7 @@ impl World {
             let cut = live.checkpoint.0 + 1 + self.rng.below(last.0 - live.checkpoint.0);
             live.tail.truncate_from(Index(cut));
             live.producers.truncate_from(Index(cut));
-            self.relocated
-                .retain(|(id, index, _, _)| *id != group || index.0 < cut);
+            self.relocated.retain(|(id, index, _, _)| *id != group || index.0 < cut);
         }
         let start = self.start(group, BlockKind::Records);
         let (count, bytes) = payload(&mut self.rng, 2000);
@@ -234,9 +207,7 @@ impl World {
         };
         let mut buffer = BytesMut::with_capacity(1 << 16);
         let mut builder = BlockBuilder::begin(&mut buffer, start);
-        builder
-            .push(&mut buffer, &header, bytes.chunks(64))
-            .expect("a valid append");
+        builder.push(&mut buffer, &header, bytes.chunks(64)).expect("a valid append");
         builder.finish(&mut buffer).expect("a block");
         let block = Block::check(&buffer).expect("a whole block");
         let Some(entry) = self.journal.copy_block(&block) else {
@@ -246,8 +217,7 @@ impl World {
         let live = self.live.get_mut(&group).expect("a group");
         live.tail.push(entry);
         live.producers.note_block(&block);
-        self.puts
-            .push((entry.place.lsn, group, Put::Block(entry.place)));
+        self.puts.push((entry.place.lsn, group, Put::Block(entry.place)));
         self.places.insert(entry.place, buffer.to_vec());
     }
 
@@ -257,10 +227,7 @@ impl World {
         };
         let live = self.live.get_mut(&group).expect("a group");
         if self.rng.chance(2) || live.hard.vote.is_some() {
-            live.hard = HardState {
-                term: Term(live.hard.term.0 + 1),
-                vote: None,
-            };
+            live.hard = HardState { term: Term(live.hard.term.0 + 1), vote: None };
         }
         if self.rng.chance(2) {
             live.hard.vote = Some(NodeId(1 + self.rng.below(3)));
@@ -305,10 +272,7 @@ impl World {
     fn relocate(&mut self) {
         let pinned = self.live.iter().flat_map(|(id, live)| {
             let durable = self.journal.checkpoint_durable(*id);
-            let needed = live
-                .tail
-                .entries()
-                .filter(move |(index, _)| *index > durable);
+            let needed = live.tail.entries().filter(move |(index, _)| *index > durable);
             needed.map(|(index, entry)| (*id, index, *entry))
         });
         let pinned: Vec<_> = pinned.collect();
@@ -355,8 +319,7 @@ impl World {
         for (id, live) in &mut self.live {
             let through = self.journal.checkpoint_durable(*id);
             if self.rng.chance(2) {
-                live.tail
-                    .release_through(through.min(live.tail.last_index()));
+                live.tail.release_through(through.min(live.tail.last_index()));
             }
             for (index, entry) in live.tail.entries() {
                 if index > through {
@@ -430,17 +393,12 @@ impl World {
             Err(error) => panic!("{error}: durable {durable}"),
         };
         let head = recovered.journal.head();
-        assert!(
-            head >= durable,
-            "durable through {durable}, found up to {head}"
-        );
+        assert!(head >= durable, "durable through {durable}, found up to {head}");
         self.check(&recovered, &self.disk.visible);
         self.puts.retain(|(lsn, _, _)| *lsn < head);
         self.places.retain(|place, _| place.lsn < head);
         self.relocated.clear();
-        self.live = (0..GROUPS)
-            .map(|id| (GroupId(id as u32), Group::new()))
-            .collect();
+        self.live = (0..GROUPS).map(|id| (GroupId(id as u32), Group::new())).collect();
         for (id, group) in recovered.groups {
             let checkpoint = group.checkpoint.as_ref();
             let live = Group {
@@ -476,10 +434,7 @@ impl World {
         for (id, model) in models {
             let Some(group) = recovered.groups.get(&id) else {
                 let doubt = recovered.doubt;
-                assert!(
-                    doubt.log && doubt.vote,
-                    "the loss of group {id} was not detected"
-                );
+                assert!(doubt.log && doubt.vote, "the loss of group {id} was not detected");
                 continue;
             };
             assert!(group.hard == model.hard || group.doubt.vote, "{id}");
@@ -609,10 +564,7 @@ fn corruption_is_reported_or_repaired_and_never_accepted() {
             let recovered = recover_image(&world.disk.identity, &image);
             let recovered = recovered.expect("the journal recovers");
             let head = recovered.journal.head();
-            assert!(
-                head >= intact.journal.promised(),
-                "a durable write was dropped"
-            );
+            assert!(head >= intact.journal.promised(), "a durable write was dropped");
             let named = recovered.findings.iter().find_map(|finding| match finding {
                 Finding::Salvaged { lsn } | Finding::Gap { from: lsn, .. } => Some(*lsn),
                 _ => None,

@@ -12,18 +12,11 @@ use crate::log::disk::Disk;
 use crate::support::block::build_block;
 use crate::support::wire::record;
 
-pub(crate) const RING: Ring = Ring {
-    file_size: 512 << 10,
-    file_count: 3,
-    run_size: 64 << 10,
-};
+pub(crate) const RING: Ring = Ring { file_size: 512 << 10, file_count: 3, run_size: 64 << 10 };
 pub(crate) const GROUP: GroupId = GroupId(1);
 
 pub(crate) fn voted(term: u64, node: u64) -> HardState {
-    HardState {
-        term: Term(term),
-        vote: Some(NodeId(node)),
-    }
+    HardState { term: Term(term), vote: Some(NodeId(node)) }
 }
 
 /// One group's journal on a disk.
@@ -45,11 +38,7 @@ impl Node {
         let mut recovered = disk.recover().expect("a valid journal");
         let group = recovered.groups.remove(&GROUP);
         let tail = group.map(|group| group.tail).unwrap_or_default();
-        Self {
-            disk,
-            journal: Journal::open(recovered.journal),
-            tail,
-        }
+        Self { disk, journal: Journal::open(recovered.journal), tail }
     }
 
     pub(crate) fn block(&self, record_size: usize) -> Vec<u8> {

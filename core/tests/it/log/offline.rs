@@ -51,10 +51,7 @@ fn whole(pieces: impl Iterator<Item = Piece>, size: usize) -> Vec<Piece> {
 
 fn journal_pieces(image: &[u8], bad_sector: Option<u64>) -> Vec<Piece> {
     let read = reader(image, bad_sector);
-    whole(
-        JournalPieces::new(RING, image.len() as u64, None, read),
-        image.len(),
-    )
+    whole(JournalPieces::new(RING, image.len() as u64, None, read), image.len())
 }
 
 /// A journal's first file: an opening flush, blocks, a vote with a block, a checkpoint.
@@ -110,20 +107,12 @@ fn a_journal_is_parsed_flush_by_flush() {
     }
     assert_eq!((blocks, votes, checkpoints), (vec![1, 2, 3, 4], 1, 1));
     assert_eq!(flushes, 6, "the count includes the opening flush");
-    assert_eq!(
-        recorded_ends,
-        [1, 2, 3, 4],
-        "each flush records the end of the previous one"
-    );
+    assert_eq!(recorded_ends, [1, 2, 3, 4], "each flush records the end of the previous one");
 }
 
 fn votes_in(flush: &ringwood_core::log::offline::FlushPiece) -> usize {
     let is_vote = |item: &ItemSeen| matches!(item, ItemSeen::HardState { .. });
-    flush
-        .items
-        .iter()
-        .filter(|item| item.item.as_ref().is_ok_and(is_vote))
-        .count()
+    flush.items.iter().filter(|item| item.item.as_ref().is_ok_and(is_vote)).count()
 }
 
 #[test]
@@ -171,10 +160,8 @@ fn base(node: &Node) -> Base {
 /// Builds segment `number` from `writes` writes of three blocks each, continuing the node's log.
 fn segment(node: &mut Node, number: u32, previous_size: u64, writes: usize) -> Made {
     let before = base(node);
-    let state = SegmentState {
-        voters: vec![NodeId(1), NodeId(2)],
-        producers: ProducerTable::default(),
-    };
+    let state =
+        SegmentState { voters: vec![NodeId(1), NodeId(2)], producers: ProducerTable::default() };
     let (place, state) = state.encode(before.index, before.term);
     let header = SegmentHeader {
         cluster: CLUSTER,
@@ -208,13 +195,7 @@ fn segment(node: &mut Node, number: u32, previous_size: u64, writes: usize) -> M
     let (after, data_size) = (base(node), image.len() as u64);
     let footer = growing.footer(header, after, data_size, UnixSeconds(6));
     image.extend(footer.encode());
-    Made {
-        image,
-        data_size,
-        blocks,
-        before,
-        after,
-    }
+    Made { image, data_size, blocks, before, after }
 }
 
 pub(crate) fn two_segments() -> [Made; 2] {
@@ -307,36 +288,13 @@ fn missing_truncated_and_foreign_segments_are_detected() {
     let (sizes, last) = (vouched(&made), made[1].after);
     let [first, second] = [&made[0].image[..], &made[1].image[..]];
     let lost = |from: Base, to: Base| {
-        (
-            Some((from.index.next(), to.index)),
-            Some((from.next_offset, to.next_offset)),
-        )
+        (Some((from.index.next(), to.index)), Some((from.next_offset, to.next_offset)))
     };
     for (images, number, kind, expected) in [
-        (
-            [&[][..], second],
-            0,
-            FaultKind::Missing,
-            lost(Base::default(), made[0].after),
-        ),
-        (
-            [first, &[][..]],
-            1,
-            FaultKind::Missing,
-            lost(made[1].before, last),
-        ),
-        (
-            [second, second],
-            0,
-            FaultKind::Foreign,
-            lost(Base::default(), made[0].after),
-        ),
-        (
-            [first, first],
-            1,
-            FaultKind::Foreign,
-            lost(made[1].before, last),
-        ),
+        ([&[][..], second], 0, FaultKind::Missing, lost(Base::default(), made[0].after)),
+        ([first, &[][..]], 1, FaultKind::Missing, lost(made[1].before, last)),
+        ([second, second], 0, FaultKind::Foreign, lost(Base::default(), made[0].after)),
+        ([first, first], 1, FaultKind::Foreign, lost(made[1].before, last)),
     ] {
         let found = audit(images, sizes, last);
         let fault = only(&found);
@@ -352,21 +310,11 @@ fn missing_truncated_and_foreign_segments_are_detected() {
     assert_eq!(fault.kind, FaultKind::Missing);
     assert_eq!(fault.blocks, Some((header.index, made[0].after.index)));
     // Truncate the second segment in the middle of a block.
-    let found = audit(
-        [first, &second[..made[1].data_size as usize - 9000]],
-        sizes,
-        last,
-    );
+    let found = audit([first, &second[..made[1].data_size as usize - 9000]], sizes, last);
     let fault = only(&found);
-    assert_eq!(
-        (fault.number, fault.blocks.expect("a block range").1),
-        (1, last.index)
-    );
+    assert_eq!((fault.number, fault.blocks.expect("a block range").1), (1, last.index));
     // Use a checkpoint with the checksum of a different block.
-    let other = Base {
-        sum: !last.sum,
-        ..last
-    };
+    let other = Base { sum: !last.sum, ..last };
     let found = audit([first, second], sizes, other);
     assert_eq!(only(&found).kind, FaultKind::Unchained);
 }
@@ -423,15 +371,9 @@ fn an_unreadable_sector_loses_only_the_data_that_overlaps_it() {
         let is_bad = |piece: &&Piece| matches!(piece.what, What::Unreadable(EIO));
         assert!(found.iter().filter(is_bad).count() >= 1, "sector {sector}");
         let flushes = |pieces: &[Piece]| {
-            pieces
-                .iter()
-                .filter(|piece| matches!(piece.what, What::Flush(_)))
-                .count()
+            pieces.iter().filter(|piece| matches!(piece.what, What::Flush(_))).count()
         };
-        assert!(
-            flushes(&found) + 1 >= flushes(&intact),
-            "one flush at most is lost"
-        );
+        assert!(flushes(&found) + 1 >= flushes(&intact), "one flush at most is lost");
     }
 }
 

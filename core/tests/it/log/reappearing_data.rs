@@ -32,11 +32,7 @@ fn begin_without(disk: Disk, bad: &[u64]) -> (Node, GroupRecovered) {
     let group = recovered.groups.remove(&GROUP).expect("the group exists");
     let journal = Journal::open(recovered.journal);
     let tail = group.tail.clone();
-    let mut node = Node {
-        disk,
-        journal,
-        tail,
-    };
+    let mut node = Node { disk, journal, tail };
     node.settle();
     (node, group)
 }
@@ -105,17 +101,9 @@ fn a_checkpoint_that_reappears_stays_lost() {
     let (mut node, found) = begin_without(node.disk, &[lost.0]);
     assert_eq!(summary(&found).0, Some(Index(5)));
     assert_eq!(found.tail.last_index(), Index(13));
-    assert_eq!(
-        found.doubt,
-        Doubt::default(),
-        "the sector held no other state"
-    );
+    assert_eq!(found.doubt, Doubt::default(), "the sector held no other state");
     let again = group_of(&node);
-    assert_eq!(
-        summary(&again),
-        summary(&found),
-        "opening the journal changed the recovered state"
-    );
+    assert_eq!(summary(&again), summary(&found), "opening the journal changed the recovered state");
     be_sure(&mut node, hard);
     let sure = group_of(&node);
     assert_eq!(summary(&sure).0, Some(Index(5)));
@@ -162,9 +150,7 @@ fn a_partly_opened_generation_causes_no_contradiction() {
     put_blocks(&mut node, 5);
     for group in [GROUP, GroupId(2)] {
         let known = node.checkpoint_of(group, full_table());
-        node.journal
-            .put_checkpoint(&known)
-            .expect("the journal has room");
+        node.journal.put_checkpoint(&known).expect("the journal has room");
         node.flush();
     }
     put_hard(&mut node, 1, 2);
@@ -174,8 +160,7 @@ fn a_partly_opened_generation_causes_no_contradiction() {
     let before = summary(&group_of(&node));
     let recovered = recover_without(&node.disk, &[lost.0]).expect("the journal recovers");
     let mut journal = Journal::open(recovered.journal);
-    node.disk
-        .submit(journal.next_store().expect("the opening flush"));
+    node.disk.submit(journal.next_store().expect("the opening flush"));
     journal.stored(node.disk.complete(0));
     let after = summary(&group_of(&node));
     assert_eq!((before.0, after.0), (Some(Index(10)), Some(Index(10))));

@@ -116,11 +116,7 @@ fn blocks_that_do_not_match_the_gap_are_rejected() {
     assert_eq!((missing.first, missing.last), (lost.index, lost.index));
     let between = |made: &Made, from: usize, to: usize| {
         let [first, last] = [from, to].map(|at| made.blocks[at].1.index);
-        let range = Missing {
-            first,
-            last,
-            ..missing
-        };
+        let range = Missing { first, last, ..missing };
         given(made, range)
     };
     let wrong = [
@@ -146,9 +142,7 @@ fn a_valid_block_of_another_history_is_fetched_again() {
     let mut end = end(&made);
     end.sum ^= 1;
     let mut rebuild = begin_with(header(&made), end, &made.image);
-    let missing = rebuild
-        .missing()
-        .expect("the foreign block counts as missing");
+    let missing = rebuild.missing().expect("the foreign block counts as missing");
     assert_eq!((missing.first, missing.last), (end.last, end.last));
     assert_eq!(missing.sum, end.sum);
 }
@@ -160,9 +154,7 @@ fn blocks_that_do_not_follow_the_header_are_refused() {
     header.previous_sum ^= 1;
     let mut rebuild = begin_with(header, end(&made), &made.image);
     assert_eq!(rebuild.missing(), None);
-    let refused = rebuild
-        .finish(state(&made))
-        .expect_err("the blocks contradict the header");
+    let refused = rebuild.finish(state(&made)).expect_err("the blocks contradict the header");
     assert_eq!(refused, RebuildError::Unchained);
 }
 
@@ -187,9 +179,8 @@ fn a_segment_can_be_rebuilt_from_any_of_its_blocks_on() {
                 let mut rebuild = begin(&made, &made.image);
                 let start = first.first_offset;
                 let state = rebuild.begin_anew(recorded.clone(), start, blocks_sum);
-                let file = rebuild
-                    .finish(&state.expect("a segment state"))
-                    .expect("the journal recovers");
+                let file =
+                    rebuild.finish(&state.expect("a segment state")).expect("the journal recovers");
                 assert_eq!(file.len(), made.image.len());
                 let new_header = SegmentHeader::check(&file).expect("valid");
                 assert_eq!(new_header.first_index, first.index);

@@ -38,10 +38,7 @@ fn a_vote_survives_the_loss_of_either_copy() {
     node.flush();
     node.put_durably(100);
     let (slot, position) = RING.locate(lsn);
-    for (sector, finding) in [
-        (0, Finding::Mended { lsn }),
-        (1, Finding::VoteCopyLost { lsn }),
-    ] {
+    for (sector, finding) in [(0, Finding::Mended { lsn }), (1, Finding::VoteCopyLost { lsn })] {
         for size in [1, 512, 4096] {
             let mut image = node.disk.visible.clone();
             let from = position as usize + sector * 4096;
@@ -59,11 +56,7 @@ fn a_vote_survives_the_loss_of_either_copy() {
     image[slot as usize][position as usize..position as usize + 8192].fill(0xFF);
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let doubt = Doubt {
-        log: false,
-        vote: true,
-        holes: false,
-    };
+    let doubt = Doubt { log: false, vote: true, holes: false };
     assert_eq!((group.doubt, group.tail.last_index()), (doubt, Index(1)));
     assert!(group.pieces.is_none());
     let to = Lsn(lsn.0 + 8192);
@@ -91,12 +84,7 @@ fn a_hard_state_in_a_run_with_blocks_is_repaired_from_its_copy() {
     let recovered =
         recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
     assert!(!recovered.groups.contains_key(&GROUP));
-    assert_eq!(
-        recovered.findings,
-        [Finding::Dropped {
-            lsn: entry.place.lsn
-        }]
-    );
+    assert_eq!(recovered.findings, [Finding::Dropped { lsn: entry.place.lsn }]);
 }
 
 /// Tries every subset of the sectors of two writes in flight.
@@ -116,10 +104,7 @@ fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
         }
         node.journal.seal();
         hards.push(hard);
-        let run = node
-            .journal
-            .run(entry.place.lsn)
-            .expect("the run is sealed");
+        let run = node.journal.run(entry.place.lsn).expect("the run is sealed");
         ends.push(Lsn(entry.place.lsn.0 + run.len() as u64));
     }
     let mut full = node.disk.visible.clone();
@@ -142,10 +127,7 @@ fn every_subset_of_unstored_sectors_recovers_to_a_prefix_of_runs() {
         let recovered =
             recover_image(&node.disk.identity, &image).expect("no durable write is lost");
         let head = recovered.journal.head();
-        let runs = ends
-            .iter()
-            .position(|end| *end == head)
-            .expect("the end of a run");
+        let runs = ends.iter().position(|end| *end == head).expect("the end of a run");
         heads[runs] += 1;
         let group = &recovered.groups[&GROUP];
         assert_eq!(group.hard, hards[runs]);
@@ -190,9 +172,7 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     };
     assert_eq!(head(&image), leftover);
     // Even if R is chained to the opening flush by checksum, its older generation rules it out.
-    let sum: [u8; 4] = image[0][lost.0 as usize + 4..][..4]
-        .try_into()
-        .expect("four bytes");
+    let sum: [u8; 4] = image[0][lost.0 as usize + 4..][..4].try_into().expect("four bytes");
     let named = |life: u64, sum: [u8; 4], flags: u8| {
         let mut image = image.clone();
         image[0][at + 8..at + 16].copy_from_slice(&life.to_le_bytes());
@@ -212,10 +192,7 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     // the stated reasons. Recovery then rejects R's block, whose predecessor is missing.
     let image = named(2, sum, complete);
     let continued = recover_image(&node.disk.identity, &image).expect_err("block 2 is missing");
-    assert!(matches!(
-        continued,
-        RecoveryError::Contradiction { group: GROUP, .. }
-    ));
+    assert!(matches!(continued, RecoveryError::Contradiction { group: GROUP, .. }));
 }
 
 #[test]
@@ -223,31 +200,15 @@ fn another_nodes_journal_and_bad_reads_are_refused() {
     let mut node = Node::new();
     node.put_durably(10);
     let mut identity = node.disk.identity;
-    let foreign = RecoveryError::Foreign {
-        slot: 0,
-        node_tag: identity.node_tag,
-    };
+    let foreign = RecoveryError::Foreign { slot: 0, node_tag: identity.node_tag };
     identity.node_tag += 1;
-    assert_eq!(
-        recover_image(&identity, &node.disk.visible).expect_err("foreign"),
-        foreign
-    );
+    assert_eq!(recover_image(&identity, &node.disk.visible).expect_err("foreign"), foreign);
     let fault = DiskFault { errno: 5 };
     let unreadable = recover(&node.disk.identity, &mut |_, _, _| Err(fault));
-    let expected = RecoveryError::Unreadable {
-        slot: 0,
-        position: 0,
-        fault,
-    };
+    let expected = RecoveryError::Unreadable { slot: 0, position: 0, fault };
     assert_eq!(unreadable.expect_err("unreadable"), expected);
     let short = recover(&node.disk.identity, &mut |_, _, _| Ok(Bytes::new()));
-    assert_eq!(
-        short.expect_err("short"),
-        RecoveryError::Short {
-            slot: 0,
-            position: 0
-        }
-    );
+    assert_eq!(short.expect_err("short"), RecoveryError::Short { slot: 0, position: 0 });
 }
 
 #[test]
@@ -282,10 +243,7 @@ fn a_crash_during_relocation_recovers_each_block_once() {
     for entry in &mut new {
         let bytes = node.journal.block(entry).expect("cached");
         let block = Block::check(&bytes).expect("a valid block");
-        entry.place = node
-            .journal
-            .carry_block(&block)
-            .expect("the journal has room");
+        entry.place = node.journal.carry_block(&block).expect("the journal has room");
     }
     node.journal.seal();
     let store = node.journal.next_store().expect("the copies");

@@ -24,11 +24,7 @@ fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
     node.disk.visible[0][at(&again[0]) + 300] ^= 1;
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let gap = Hole {
-        first: Index(2),
-        last: Index(2),
-        sum: again[0].sum,
-    };
+    let gap = Hole { first: Index(2), last: Index(2), sum: again[0].sum };
     assert_eq!(holes(&recovered), [gap]);
     assert!(group.doubt.log && group.doubt.holes, "{:?}", group.doubt);
 }
@@ -75,9 +71,7 @@ fn filled() -> (Node, Vec<Entry>) {
     let mut node = node.restart();
     assert!(node.journal.doubt(GROUP).holes);
     let block = Block::check(&bytes).expect("a valid block");
-    node.journal
-        .carry_block(&block)
-        .expect("the journal has room");
+    node.journal.carry_block(&block).expect("the journal has room");
     node.flush();
     (node, entries)
 }
@@ -92,10 +86,7 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
         let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         assert!(group.doubt.log && !group.doubt.holes, "{:?}", group.doubt);
-        assert_eq!(
-            (group.tail.last_index(), holes(&recovered)),
-            (Index(5), vec![])
-        );
+        assert_eq!((group.tail.last_index(), holes(&recovered)), (Index(5), vec![]));
         assert_eq!(group.tail.last_sum(), entries[4].sum);
         node = node.restart();
     }
@@ -201,12 +192,7 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
     put_vote(&mut node);
     let lost = entries[1].place.lsn.0 as usize;
     node.disk.visible[0][lost + 8] ^= 4;
-    let begin = node
-        .disk
-        .recover()
-        .expect("the journal recovers")
-        .journal
-        .head();
+    let begin = node.disk.recover().expect("the journal recovers").journal.head();
     let mut node = Node::unopened(node.disk);
     let end = node.journal.open_lsn().expect("the journal has room");
     node.settle();
@@ -219,15 +205,9 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
         assert_eq!(recovered.groups[&GROUP].tail.last_index(), Index(3));
         recovered.groups[&GROUP].doubt.log
     };
-    assert!(
-        is_unsure(&node),
-        "the opening flush should record that the end is unsure"
-    );
+    assert!(is_unsure(&node), "the opening flush should record that the end is unsure");
     node.disk.visible[0][begin.0 as usize..end.0 as usize].fill(0);
-    assert!(
-        is_unsure(&node),
-        "the end should stay unsure without the opening flush"
-    );
+    assert!(is_unsure(&node), "the end should stay unsure without the opening flush");
 }
 
 /// An earlier, known loss must not make recovery mistake an unreadable last flush for a torn write.
@@ -289,9 +269,7 @@ fn blocks_covered_by_a_lost_checkpoint_become_a_gap_if_the_ring_is_too_full() {
     let (mut node, checkpoint) = covered(2 * RING.file_size - 150_000);
     let entries: Vec<Entry> = node.tail.entries().map(|(_, entry)| *entry).collect();
     node.disk.visible[1][(checkpoint.0 - RING.file_size) as usize..][..512].fill(0);
-    let in_file_0 = entries
-        .iter()
-        .filter(|entry| RING.file_of(entry.place.lsn) == 0);
+    let in_file_0 = entries.iter().filter(|entry| RING.file_of(entry.place.lsn) == 0);
     let last = in_file_0.count() as u64;
     let recovered = node.disk.recover().expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 1, last)]);

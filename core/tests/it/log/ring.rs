@@ -21,15 +21,9 @@ fn a_full_ring_refuses_blocks_accepts_state_and_frees_space() {
     node.put_hard_state(GROUP, voted(2, 3));
     node.checkpoint().expect("the reserve is for state");
     node.flush();
-    assert_eq!(
-        node.journal.checkpoint_durable(GROUP),
-        node.tail.last_index()
-    );
+    assert_eq!(node.journal.checkpoint_durable(GROUP), node.tail.last_index());
     node.journal.release_below(node.journal.durable());
-    assert!(
-        node.put(10).is_none(),
-        "a file was reused before its release was durable"
-    );
+    assert!(node.put(10).is_none(), "a file was reused before its release was durable");
     // Nothing else is pending, so an empty flush records the release.
     assert!(node.journal.seal());
     node.settle();
@@ -49,11 +43,7 @@ fn a_file_is_reused_only_after_its_release_is_durable() {
     let free = node.journal.pressure().files_free;
     assert!(node.journal.seal());
     node.submit();
-    assert_eq!(
-        node.journal.pressure().files_free,
-        free,
-        "the release is not durable yet"
-    );
+    assert_eq!(node.journal.pressure().files_free, free, "the release is not durable yet");
     assert!(node.put(10).is_none());
     let write = node.disk.complete(0);
     node.journal.stored(write);
@@ -99,9 +89,7 @@ fn with_much_state() -> (Node, Vec<Checkpoint>) {
     let mut node = Node::new();
     let checkpoints: Vec<_> = (2..6).map(checkpoint).collect();
     for checkpoint in &checkpoints {
-        node.journal
-            .put_checkpoint(checkpoint)
-            .expect("the journal has room");
+        node.journal.put_checkpoint(checkpoint).expect("the journal has room");
     }
     node.flush();
     (node, checkpoints)
@@ -114,9 +102,7 @@ fn check_claims(journal: &mut Journal) -> usize {
     while let Some(store) = journal.next_store() {
         for run in &store.runs {
             // Header: lsn at 16, files kept at 62, flags at 63 (bit 1: the file has all state).
-            let lsn = Lsn(u64::from_le_bytes(
-                run[16..24].try_into().expect("eight bytes"),
-            ));
+            let lsn = Lsn(u64::from_le_bytes(run[16..24].try_into().expect("eight bytes")));
             if RING.file_of(lsn) > 0 && run[63] & 2 == 0 {
                 assert!(run[62] > 0, "{lsn}: the older file still holds some state");
                 incomplete += 1;

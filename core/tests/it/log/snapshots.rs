@@ -8,12 +8,7 @@ use ringwood_core::log::{Base, HardState, Tail};
 use crate::log::node::{GROUP, Node};
 
 fn base() -> Base {
-    Base {
-        index: Index(40),
-        term: Term(1),
-        sum: 0xABCD,
-        next_offset: Offset(900),
-    }
+    Base { index: Index(40), term: Term(1), sum: 0xABCD, next_offset: Offset(900) }
 }
 
 /// Writes the restoring checkpoint, which discards the whole earlier log.
@@ -33,19 +28,14 @@ fn restore(node: &mut Node) {
         restores: true,
         producers: ProducerTable::default(),
     };
-    node.journal
-        .put_checkpoint(&checkpoint)
-        .expect("the journal has room");
+    node.journal.put_checkpoint(&checkpoint).expect("the journal has room");
     node.tail = Tail::new(base);
 }
 
 /// Builds a log of six blocks, all of them only in the journal.
 fn node() -> Node {
     let mut node = Node::new();
-    let hard = HardState {
-        term: Term(1),
-        vote: None,
-    };
+    let hard = HardState { term: Term(1), vote: None };
     node.put_hard_state(GROUP, hard);
     for _ in 0..6 {
         node.put(1000).expect("the journal has room");
@@ -63,11 +53,7 @@ fn a_crash_before_the_restore_is_durable_keeps_the_old_log() {
     let recovered = node.disk.recover().expect("valid");
     let group = &recovered.groups[&GROUP];
     assert_eq!(group.tail.last_index(), Index(6));
-    assert_eq!(
-        group.commit,
-        Index(5),
-        "the commit index comes from the last block"
-    );
+    assert_eq!(group.commit, Index(5), "the commit index comes from the last block");
     assert_eq!(group.trims.start(), Offset(0));
 }
 

@@ -16,20 +16,11 @@ fn a_repeated_ack_waits_only_for_the_write_that_holds_its_blocks() {
     append(&mut raft, 0, (0, 0), &[], 4096);
     raft.stored(Nanos(1), Lsn(4096), &mut outbox(4096));
     let (skip, outputs) = append(&mut raft, 0, (0, 0), &[0, 0], 4096);
-    assert_eq!(
-        (skip, ack(&outputs)),
-        (Some(0), (true, Index(2), After::Stored(Lsn(4096))))
-    );
+    assert_eq!((skip, ack(&outputs)), (Some(0), (true, Index(2), After::Stored(Lsn(4096)))));
     let (skip, outputs) = append(&mut raft, 0, (0, 0), &[0, 0], 8192);
-    assert_eq!(
-        (skip, ack(&outputs)),
-        (None, (true, Index(2), After::Stored(Lsn(4096))))
-    );
+    assert_eq!((skip, ack(&outputs)), (None, (true, Index(2), After::Stored(Lsn(4096)))));
     let (skip, outputs) = append(&mut raft, 0, (1, 0), &[0, 0], 8192);
-    assert_eq!(
-        (skip, ack(&outputs)),
-        (Some(1), (true, Index(3), After::Stored(Lsn(8192))))
-    );
+    assert_eq!((skip, ack(&outputs)), (Some(1), (true, Index(3), After::Stored(Lsn(8192)))));
     raft.stored(Nanos(1), Lsn(8192), &mut outbox(8192));
     let (_, outputs) = append(&mut raft, 0, (0, 0), &[0, 0], 8192);
     assert_eq!(ack(&outputs), (true, Index(2), After::Now));
@@ -41,14 +32,7 @@ fn an_ack_of_old_blocks_waits_until_the_new_term_is_durable() {
     let beat = heartbeat(2, 0, 2);
     let mut out = outbox(8192);
     let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
-    assert_eq!(
-        reply,
-        BeatAck {
-            term: Term(2),
-            round: 0,
-            durable: Index(0)
-        }
-    );
+    assert_eq!(reply, BeatAck { term: Term(2), round: 0, durable: Index(0) });
     let (_, outputs) = append(&mut raft, 2, (0, 0), &[1, 1], 12288);
     assert_eq!(ack(&outputs), (true, Index(2), After::Stored(Lsn(8192))));
     let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut out);
@@ -72,10 +56,7 @@ fn truncation_lowers_the_durable_index() {
 fn a_stale_append_truncates_nothing_and_acks_only_its_own_blocks() {
     let mut raft = raft(2, &[1, 1, 1]);
     let (skip, outputs) = append(&mut raft, 1, (0, 0), &[1], 8192);
-    assert_eq!(
-        (skip, ack(&outputs).1, raft.last()),
-        (None, Index(1), Index(3))
-    );
+    assert_eq!((skip, ack(&outputs).1, raft.last()), (None, Index(1), Index(3)));
 }
 
 #[test]
@@ -87,10 +68,7 @@ fn a_heartbeat_commits_only_what_is_known_to_match() {
     let reply = raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(12288));
     assert_eq!((raft.commit(), reply.durable), (Index(1), Index(1)));
     // A match with one term's leader does not carry over to the next term's.
-    let beat = Beat {
-        term: Term(3),
-        ..beat
-    };
+    let beat = Beat { term: Term(3), ..beat };
     raft.on_beat(Nanos(1), node(3), &beat, &mut outbox(12288));
     assert_eq!(raft.commit(), Index(1));
 }
@@ -101,11 +79,7 @@ fn the_leader_counts_itself_only_when_durable_but_can_commit_without_itself() {
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;
     step(&mut raft, now, 2, matched(1, 1), 8192);
-    assert_eq!(
-        raft.commit(),
-        Index(0),
-        "only one of three disks has the block"
-    );
+    assert_eq!(raft.commit(), Index(0), "only one of three disks has the block");
     step(&mut raft, now, 3, matched(1, 1), 8192);
     assert_eq!((raft.commit(), raft.durable()), (Index(1), Index(0)));
 }
@@ -117,22 +91,10 @@ fn protocol_violations_are_counted_and_not_acknowledged() {
     let beat = heartbeat(1, 2, 2);
     raft.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     assert_eq!(raft.commit(), Index(2));
-    assert_eq!(
-        raft.on_beat(Nanos(1), node(3), &beat, &mut outbox(4096))
-            .durable,
-        Index(0)
-    );
+    assert_eq!(raft.on_beat(Nanos(1), node(3), &beat, &mut outbox(4096)).durable, Index(0));
     let (skip, outputs) = append(&mut raft, 2, (1, 1), &[2], 4096);
-    assert_eq!(
-        (skip, raft.last()),
-        (None, Index(2)),
-        "committed blocks were truncated"
-    );
-    assert!(
-        !outputs
-            .iter()
-            .any(|output| matches!(output, Output::Send { .. }))
-    );
+    assert_eq!((skip, raft.last()), (None, Index(2)), "committed blocks were truncated");
+    assert!(!outputs.iter().any(|output| matches!(output, Output::Send { .. })));
     assert_eq!(raft.faults().disagreement_count, 2);
 }
 
@@ -163,10 +125,7 @@ fn each_turn_sends_one_batch_per_peer_within_the_window() {
         Index(11 + fit - 1),
         "the ten small blocks use part of the window"
     );
-    assert!(
-        to_two.len() as u64 <= fit / 2 + 1,
-        "the frames are not full"
-    );
+    assert!(to_two.len() as u64 <= fit / 2 + 1, "the frames are not full");
     assert_eq!(replicates(&mut raft, now), []);
     step(&mut raft, now, 2, matched(1, 13), 8192);
     // The ten small blocks and two large ones are acknowledged, so three more fit in the window.
@@ -188,10 +147,7 @@ fn a_full_group_refuses_proposals_but_a_new_leader_can_still_commit() {
     assert!(count * u64::from(size) <= UNDECIDED_SIZE_MAX);
     let now = raft.deadline().0 - 1;
     step(&mut raft, now, 3, vote_reply(1, false, false, 2), 8192);
-    assert_eq!(
-        raft.can_propose(),
-        Err(ProposeRefusal::NotLeader { leader: None })
-    );
+    assert_eq!(raft.can_propose(), Err(ProposeRefusal::NotLeader { leader: None }));
     elect(&mut raft, 12288);
     assert_eq!(raft.can_propose(), Err(ProposeRefusal::Full));
     let last = raft.last().0;
@@ -215,11 +171,7 @@ fn recent_headers_stay_in_memory_for_lagging_followers() {
     assert_eq!(raft.tail().base().index, Index(500));
     raft.released(Index(3000));
     assert_eq!(raft.tail().base().index, Index(3000 - 1024));
-    assert_eq!(
-        raft.deadline(),
-        Nanos(u64::MAX),
-        "a single voter needs no timer"
-    );
+    assert_eq!(raft.deadline(), Nanos(u64::MAX), "a single voter needs no timer");
 }
 
 #[test]
@@ -287,10 +239,7 @@ fn a_large_unacknowledged_append_is_probed_before_it_is_resent() {
 }
 
 fn block(index: u64) -> BlockId {
-    BlockId {
-        index: Index(index),
-        term: Term(1),
-    }
+    BlockId { index: Index(index), term: Term(1) }
 }
 
 #[test]
@@ -304,22 +253,10 @@ fn catch_up_continues_after_the_last_chunk() {
     replicates(&mut raft, now);
     let mut out = outbox(8192);
     raft.missed(Nanos(now), node(2), Index(1), &mut out);
-    assert_eq!(
-        out.list,
-        [Output::CatchUp {
-            to: node(2),
-            next: Index(1)
-        }]
-    );
-    assert!(
-        replicates(&mut raft, now).is_empty(),
-        "Raft should wait for the shard's chunk"
-    );
+    assert_eq!(out.list, [Output::CatchUp { to: node(2), next: Index(1) }]);
+    assert!(replicates(&mut raft, now).is_empty(), "Raft should wait for the shard's chunk");
     raft.caught_up(Nanos(now), node(2), block(4), 256, &mut out);
-    assert!(
-        replicates(&mut raft, now).is_empty(),
-        "the follower is still being probed"
-    );
+    assert!(replicates(&mut raft, now).is_empty(), "the follower is still being probed");
     step(&mut raft, now, 2, matched(1, 4), 8192);
     assert_eq!(replicates(&mut raft, now), [(node(2), Index(5), Index(10))]);
     raft.missed(Nanos(now), node(2), Index(5), &mut out);
@@ -331,10 +268,7 @@ fn catch_up_continues_after_the_last_chunk() {
     );
     out.list.clear();
     raft.caught_up(Nanos(now), node(2), block(7), 256, &mut out);
-    assert!(
-        out.list.is_empty(),
-        "the chunk belongs to the old connection"
-    );
+    assert!(out.list.is_empty(), "the chunk belongs to the old connection");
     raft.missed(Nanos(now), node(2), Index(5), &mut out);
     raft.catch_up_failed(node(2));
     assert!(
@@ -353,9 +287,7 @@ fn a_rejection_from_an_earlier_term_of_the_same_leader_is_ignored() {
     let beat = heartbeat(3, 0, 0);
     follower.on_beat(Nanos(1), node(1), &beat, &mut outbox(4096));
     let (_, outputs) = append(&mut follower, 1, (2, 1), &[1], 4096);
-    let Output::Send { message, .. } = outputs[0] else {
-        panic!("{outputs:?}")
-    };
+    let Output::Send { message, .. } = outputs[0] else { panic!("{outputs:?}") };
     let mut raft = raft(1, &[1, 1]);
     elect(&mut raft, 4096);
     let now = raft.deadline().0 - 1;

@@ -12,11 +12,7 @@ use super::payload::founding;
 use super::single_replica::*;
 
 const LSN: u64 = 1 << 20;
-const GAP: Doubt = Doubt {
-    holes: true,
-    log: false,
-    vote: false,
-};
+const GAP: Doubt = Doubt { holes: true, log: false, vote: false };
 
 fn nodes(ids: &[u64]) -> Vec<NodeId> {
     ids.iter().copied().map(node).collect()
@@ -25,10 +21,7 @@ fn nodes(ids: &[u64]) -> Vec<NodeId> {
 /// A configuration block of term 1.
 fn block(index: u64, voters: &[u64], outgoing: &[u64], learners: &[u64]) -> ConfigurationEntry {
     ConfigurationEntry {
-        block: BlockId {
-            index: Index(index),
-            term: Term(1),
-        },
+        block: BlockId { index: Index(index), term: Term(1) },
         configuration: Configuration::new(&nodes(voters), &nodes(outgoing), &nodes(learners))
             .unwrap(),
     }
@@ -100,10 +93,7 @@ fn a_replacement_refuses_each_step_until_it_is_safe() {
     assert_eq!(change(raft, &[1, 2, 4], &[]), Err(Lagging(node(4))));
     store_on(raft, &[4]);
     let out = &mut outbox(LSN);
-    assert_eq!(
-        raft.transfer(Nanos(0), node(4), out),
-        Err(TransferRefusal::UnknownVoter)
-    );
+    assert_eq!(raft.transfer(Nanos(0), node(4), out), Err(TransferRefusal::UnknownVoter));
     change(raft, &[1, 2, 4], &[]).unwrap();
     store_on(raft, &[4]);
     assert_eq!(raft.advance_change(Nanos(0), out), None);
@@ -127,11 +117,7 @@ fn a_departing_leader_hands_over_or_else_steps_down() {
     assert_eq!(raft.advance_change(Nanos(0), out), None);
     assert!(matches!(
         out.list[..],
-        [Output::Send {
-            to: NodeId(2),
-            message: Message::TimeoutNow { .. },
-            ..
-        }]
+        [Output::Send { to: NodeId(2), message: Message::TimeoutNow { .. }, .. }]
     ));
     step(raft, elected_at + T, 2, matched(1, 2), LSN);
     raft.tick(Nanos(elected_at + T), out);
@@ -140,9 +126,8 @@ fn a_departing_leader_hands_over_or_else_steps_down() {
 
 #[test]
 fn learners_get_blocks_after_the_terms_first_commit() {
-    let raft = &mut open(1, &[1], |stored| {
-        stored.configurations.push(block(1, &[1, 2, 3], &[], &[4]))
-    });
+    let raft =
+        &mut open(1, &[1], |stored| stored.configurations.push(block(1, &[1, 2, 3], &[], &[4])));
     elect(raft, 4096);
     assert!(replicates(raft, 0).iter().map(|sent| sent.0.0).eq([2, 3]));
     store_on(raft, &[]);
@@ -152,33 +137,17 @@ fn learners_get_blocks_after_the_terms_first_commit() {
 
 #[test]
 fn a_recreated_founder_elects_no_log_from_before_its_removal() {
-    let raft = &mut open(3, &[], |stored| {
-        stored.removed_at = Some(block(5, &[1, 2], &[], &[]).block)
-    });
+    let raft =
+        &mut open(3, &[], |stored| stored.removed_at = Some(block(5, &[1, 2], &[], &[]).block));
     raft.tick(raft.deadline(), &mut outbox(LSN));
     assert_eq!(raft.role(), Role::Follower);
-    assert!(!granted(&step(
-        raft,
-        0,
-        2,
-        vote_request(2, (4, 1), false, false),
-        LSN
-    )));
-    assert!(granted(&step(
-        raft,
-        0,
-        9,
-        vote_request(3, (8, 1), false, false),
-        LSN
-    )));
+    assert!(!granted(&step(raft, 0, 2, vote_request(2, (4, 1), false, false), LSN)));
+    assert!(granted(&step(raft, 0, 9, vote_request(3, (8, 1), false, false), LSN)));
 }
 
 #[test]
 fn gap_repair_restores_and_reverts_configurations() {
-    let entries = [
-        block(1, &[1, 2, 3], &[], &[4]),
-        block(3, &[1, 2, 4], &[1, 2, 3], &[]),
-    ];
+    let entries = [block(1, &[1, 2, 3], &[], &[4]), block(3, &[1, 2, 4], &[1, 2, 3], &[])];
     let raft = &mut open(2, &[1], |stored| {
         stored.configurations.push(entries[0].clone());
         stored.doubt = GAP;
@@ -190,11 +159,7 @@ fn gap_repair_restores_and_reverts_configurations() {
     assert_eq!(*raft.configuration(), entries[1].configuration);
     assert!(raft.overrule(Index(3), out));
     assert_eq!(*raft.configuration(), entries[0].configuration);
-    let base = Base {
-        index: Index(9),
-        term: Term(1),
-        ..Base::default()
-    };
+    let base = Base { index: Index(9), term: Term(1), ..Base::default() };
     raft.install_with(None, base, entries[1].clone(), Lsn(LSN), out);
     assert_eq!(*raft.configuration(), entries[1].configuration);
     assert_eq!(raft.configuration_at(Index(2)), None);
@@ -208,22 +173,12 @@ fn removing_a_dead_voter_lets_a_lost_vote_recover() {
         let out = &mut outbox(LSN);
         raft.tick(raft.busy_deadline(), out);
         while let Some(output) = out.list.pop() {
-            if let Output::Send {
-                to,
-                message: Message::StateReport(request),
-                ..
-            } = output
+            if let Output::Send { to, message: Message::StateReport(request), .. } = output
                 && to != node(3)
             {
-                let reply = Report {
-                    is_reply: true,
-                    doubt: Doubt::default(),
-                    ..request
-                };
-                let configurations = ConfigurationReport {
-                    committed: entry.clone(),
-                    latest: entry.clone(),
-                };
+                let reply = Report { is_reply: true, doubt: Doubt::default(), ..request };
+                let configurations =
+                    ConfigurationReport { committed: entry.clone(), latest: entry.clone() };
                 raft.step_report(Nanos(0), to, reply, configurations, out);
             }
         }

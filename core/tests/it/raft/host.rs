@@ -100,11 +100,7 @@ impl Durable {
                     .log
                     .get(through - 1)
                     .is_some_and(|entry| same(entry, &prefix[through - 1]));
-                let beyond = if is_ours {
-                    self.log.split_off(through)
-                } else {
-                    Vec::new()
-                };
+                let beyond = if is_ours { self.log.split_off(through) } else { Vec::new() };
                 self.checkpoint = Index(through as u64);
                 self.log = prefix;
                 self.log.extend(beyond);
@@ -156,12 +152,7 @@ pub(crate) struct Host {
 
 /// The election state, which a pre-vote request must not change.
 fn standing(raft: &Raft) -> (HardState, Role, Option<NodeId>, Nanos) {
-    (
-        raft.hard_state(),
-        raft.role(),
-        raft.leader(),
-        raft.deadline(),
-    )
+    (raft.hard_state(), raft.role(), raft.leader(), raft.deadline())
 }
 
 pub(crate) fn node(id: u64) -> NodeId {
@@ -172,23 +163,14 @@ impl Host {
     pub(crate) fn new(now: Nanos, group: GroupId, id: u64, count: u64, seed: u64) -> Self {
         let voters = (1..=count).map(node).collect();
         let mut host = Self {
-            config: Config {
-                group,
-                me: node(id),
-                voters,
-                seed,
-                bounds: Bounds::STANDARD,
-            },
+            config: Config { group, me: node(id), voters, seed, bounds: Bounds::STANDARD },
             timeouts: Timeouts::DEFAULT,
             raft: None,
             durable: Durable::default(),
             lost_disks: Vec::new(),
             can_change: false,
             sealed: Vec::new(),
-            open: Run {
-                lsn: Lsn(4096),
-                items: Vec::new(),
-            },
+            open: Run { lsn: Lsn(4096), items: Vec::new() },
             held: Vec::new(),
             committed: Vec::new(),
             trimmed: Index(0),
@@ -236,17 +218,14 @@ impl Host {
         self.beat_now = false;
         let runs = std::mem::take(&mut self.sealed);
         for run in runs.into_iter().take(reached) {
-            run.items
-                .into_iter()
-                .for_each(|item| self.durable.take(item));
+            run.items.into_iter().for_each(|item| self.durable.take(item));
         }
         self.open.items.clear();
         self.open.lsn = Lsn(self.open.lsn.0 + 4096);
     }
 
     pub(crate) fn replace_disk(&mut self, disk: Durable) {
-        self.lost_disks
-            .push(std::mem::replace(&mut self.durable, disk));
+        self.lost_disks.push(std::mem::replace(&mut self.durable, disk));
     }
 
     /// The last configuration in a log that starts at index 1.
@@ -290,10 +269,7 @@ impl Host {
 
     pub(crate) fn call<R>(&mut self, act: impl FnOnce(&mut Raft, &mut Outbox) -> R) -> R {
         let raft = self.raft.as_mut().expect("the host is up");
-        let mut out = Outbox {
-            lsn: self.open.lsn,
-            list: Vec::new(),
-        };
+        let mut out = Outbox { lsn: self.open.lsn, list: Vec::new() };
         let before = Seen::of(raft);
         let result = act(raft, &mut out);
         check(&before, raft);
@@ -305,44 +281,20 @@ impl Host {
         self.did.push(Did::Output(output.clone()));
         match output {
             Output::Persist(hard) => self.open.items.push(Item::Hard(hard)),
-            Output::Send {
-                to,
-                message,
-                after: After::Now,
-            } => {
-                self.did.push(Did::Send {
-                    to,
-                    wire: self.wire(message),
-                });
+            Output::Send { to, message, after: After::Now } => {
+                self.did.push(Did::Send { to, wire: self.wire(message) });
             }
-            Output::Send {
-                to,
-                message,
-                after: After::Stored(lsn),
-            } => {
+            Output::Send { to, message, after: After::Stored(lsn) } => {
                 self.held.push((lsn, to, self.wire(message)));
                 self.release_held();
             }
-            Output::Replicate {
-                to,
-                term,
-                prev_index,
-                prev_term,
-                first,
-                last,
-                commit,
-            } => {
+            Output::Replicate { to, term, prev_index, prev_term, first, last, commit } => {
                 if first <= last && std::mem::take(&mut self.miss_next) {
                     let now = Nanos(0);
                     return self.call(|raft, out| raft.missed(now, to, first, out));
                 }
                 let entries = (first.0..=last.0).map(|i| self.entry(Index(i))).collect();
-                let wire = Wire::Append {
-                    term,
-                    prev: (prev_index, prev_term),
-                    commit,
-                    entries,
-                };
+                let wire = Wire::Append { term, prev: (prev_index, prev_term), commit, entries };
                 self.did.push(Did::Send { to, wire });
             }
             Output::CatchUp { to, next } => self.catch_up(to, next),
@@ -351,8 +303,7 @@ impl Host {
             }
             Output::Committed { index } => {
                 for i in self.committed.len() as u64 + 1..=index.0 {
-                    self.committed
-                        .push(*self.raft().tail().entry(Index(i)).unwrap());
+                    self.committed.push(*self.raft().tail().entry(Index(i)).unwrap());
                 }
             }
             Output::Doubts(doubt) => self.open.items.push(Item::Doubt(doubt)),
@@ -391,17 +342,9 @@ impl Host {
         };
         let entries: Vec<_> = (next.0..=last.0).map(|i| self.entry(Index(i))).collect();
         let size = entries.iter().map(|entry| u64::from(entry.size)).sum();
-        let id = BlockId {
-            index: last,
-            term: self.entry(last).term,
-        };
+        let id = BlockId { index: last, term: self.entry(last).term };
         let (term, commit) = (self.raft().term(), self.raft().commit());
-        let wire = Wire::Append {
-            term,
-            prev: (prev_index, prev_term),
-            commit,
-            entries,
-        };
+        let wire = Wire::Append { term, prev: (prev_index, prev_term), commit, entries };
         self.did.push(Did::Send { to, wire });
         self.call(|raft, out| raft.caught_up(Nanos(0), to, id, size, out));
     }
@@ -414,9 +357,7 @@ impl Host {
     pub(crate) fn propose_configuration(&mut self, configuration: Configuration) {
         let raft = self.raft();
         assert!(
-            self.committed
-                .last()
-                .is_some_and(|entry| entry.term == raft.term()),
+            self.committed.last().is_some_and(|entry| entry.term == raft.term()),
             "a leader commits in its term before it changes members"
         );
         assert!(
@@ -433,18 +374,10 @@ impl Host {
         let entry = Entry {
             term,
             size: 64 + 16 * (salt % 8),
-            sum: mixed
-                .wrapping_mul(0x85eb_ca6b)
-                .rotate_left(13)
-                .wrapping_add(1),
-            place: Place {
-                lsn: self.open.lsn,
-                offset: 64,
-            },
+            sum: mixed.wrapping_mul(0x85eb_ca6b).rotate_left(13).wrapping_add(1),
+            place: Place { lsn: self.open.lsn, offset: 64 },
             first_offset: raft.tail().next_offset(),
-            record_count: configuration
-                .as_ref()
-                .map_or(u32::from(salt > 0), payload::encode),
+            record_count: configuration.as_ref().map_or(u32::from(salt > 0), payload::encode),
         };
         let index = self.call(|raft, out| match configuration {
             Some(configuration) => raft.propose_configuration(entry, configuration, out),
@@ -463,29 +396,18 @@ impl Host {
                 self.call(|raft, out| raft.step(now, from, message, out));
                 // A pre-vote must not delay the receiver's own election (thesis 9.6).
                 let binds = !matches!(message, Message::VoteRequest { pre: true, .. });
-                assert!(
-                    binds || before == standing(self.raft()),
-                    "a pre-vote changes no state"
-                );
+                assert!(binds || before == standing(self.raft()), "a pre-vote changes no state");
             }
             Wire::Report(report, configurations) => {
                 self.call(|raft, out| raft.step_report(now, from, report, *configurations, out));
             }
             Wire::Beat(beat) => {
                 let ack = self.call(|raft, out| raft.on_beat(now, from, &beat, out));
-                self.did.push(Did::Send {
-                    to: from,
-                    wire: Wire::BeatAck(ack),
-                });
+                self.did.push(Did::Send { to: from, wire: Wire::BeatAck(ack) });
             }
             Wire::BeatAck(ack) => self.call(|raft, out| raft.on_beat_ack(now, from, &ack, out)),
             Wire::Restore { term, prefix } => self.restore(now, from, term, prefix),
-            Wire::Append {
-                term,
-                prev,
-                commit,
-                entries,
-            } => {
+            Wire::Append { term, prev, commit, entries } => {
                 let block_id = |(i, entry): (usize, &Entry)| BlockId {
                     index: Index(prev.0.0 + 1 + i as u64),
                     term: entry.term,
@@ -504,23 +426,13 @@ impl Host {
                 let Some(accepted) = self.call(accept) else {
                     return;
                 };
-                let fresh = entries
-                    .iter()
-                    .zip(&blocks)
-                    .skip(accepted.skip)
-                    .take(copy_max);
-                let place = Place {
-                    lsn: self.open.lsn,
-                    offset: 64,
-                };
+                let fresh = entries.iter().zip(&blocks).skip(accepted.skip).take(copy_max);
+                let place = Place { lsn: self.open.lsn, offset: 64 };
                 let mut copied = Vec::new();
                 for (entry, block) in fresh {
                     let entry = Entry { place, ..*entry };
                     self.open.items.push(Item::Block(block.index, entry));
-                    self.did.push(Did::Pushed {
-                        index: block.index,
-                        entry,
-                    });
+                    self.did.push(Did::Pushed { index: block.index, entry });
                     copied.push(entry);
                 }
                 let configurations = payload::configurations_after(self.raft().last(), &copied);
@@ -551,10 +463,7 @@ impl Host {
     /// Submits the open write batch to the disk, as happens when a turn ends or the batch is full.
     pub(crate) fn seal(&mut self) {
         if !self.open.items.is_empty() {
-            let next = Run {
-                lsn: Lsn(self.open.lsn.0 + 4096),
-                items: Vec::new(),
-            };
+            let next = Run { lsn: Lsn(self.open.lsn.0 + 4096), items: Vec::new() };
             self.sealed.push(std::mem::replace(&mut self.open, next));
         }
     }
@@ -580,10 +489,7 @@ impl Host {
         let me = self.me();
         let members = self.raft().configuration().members().to_vec();
         for to in members.into_iter().filter(|member| *member != me) {
-            self.did.push(Did::Send {
-                to,
-                wire: Wire::Beat(beat),
-            });
+            self.did.push(Did::Send { to, wire: Wire::Beat(beat) });
         }
     }
 
@@ -595,9 +501,7 @@ impl Host {
     pub(crate) fn store(&mut self, now: Nanos, count: usize) {
         let before = self.durable.checkpoint;
         for run in self.sealed.drain(..count) {
-            run.items
-                .into_iter()
-                .for_each(|item| self.durable.take(item));
+            run.items.into_iter().for_each(|item| self.durable.take(item));
         }
         let durable = self.durable_lsn();
         self.call(|raft, out| raft.stored(now, durable, out));

@@ -90,11 +90,7 @@ fn membership_changes_are_safe_and_finish() {
         }
     }
     println!("{total:?}");
-    assert_eq!(
-        total.values().filter(|count| **count > 0).count(),
-        7,
-        "an event never happened"
-    );
+    assert_eq!(total.values().filter(|count| **count > 0).count(), 7, "an event never happened");
 }
 
 /// The median and maximum failover time over 200 seeds, in microseconds, for five hosts on a fast

@@ -80,12 +80,7 @@ impl Operator {
             host.raft = None;
             host.restart(Nanos(0));
         }
-        Self {
-            world,
-            damage_percent,
-            elected_at: BTreeMap::new(),
-            coverage: Coverage::new(),
-        }
+        Self { world, damage_percent, elected_at: BTreeMap::new(), coverage: Coverage::new() }
     }
 
     fn note(&mut self, event: &'static str, has_happened: bool) {
@@ -101,8 +96,7 @@ impl Operator {
     }
 
     fn wait(&mut self, timeouts: u64) {
-        self.world
-            .run_until(self.world.now + timeouts * self.world.options.timeout);
+        self.world.run_until(self.world.now + timeouts * self.world.options.timeout);
     }
 
     /// Lets delayed messages arrive, then waits for a leader and for all members to recover, or times out.
@@ -129,9 +123,7 @@ impl Operator {
                 .get(entry.block.index.0 as usize - 1)
                 .is_some_and(|(term, _)| *term == entry.block.term)
         });
-        found
-            .cloned()
-            .unwrap_or_else(|| self.world.hosts[0].configuration_in(&[]))
+        found.cloned().unwrap_or_else(|| self.world.hosts[0].configuration_in(&[]))
     }
 
     /// The committed configuration and all that were proposed after it.
@@ -172,10 +164,7 @@ impl Operator {
                 || world.links[slot(node)][leader].heard_at.max(elected_at) + world.options.timeout
                     >= world.now
         };
-        assert!(
-            is_quorum(raft.configuration(), is_heard),
-            "a leader without a quorum steps down"
-        );
+        assert!(is_quorum(raft.configuration(), is_heard), "a leader without a quorum steps down");
     }
 
     fn change_at_random(&mut self, leader: usize) {
@@ -183,11 +172,7 @@ impl Operator {
         let (mut voters, mut learners) = (Vec::new(), Vec::new());
         for node in (1..=self.world.options.host_count).map(NodeId) {
             let is_member = current.members().contains(&node);
-            match (
-                current.is_voter(node),
-                is_member,
-                self.world.random.below(10),
-            ) {
+            match (current.is_voter(node), is_member, self.world.random.below(10)) {
                 (true, _, 0..8) | (false, true, 0..5) => voters.push(node),
                 (false, true, 5..9) | (false, false, 0..4) => learners.push(node),
                 _ => {}
@@ -215,11 +200,7 @@ impl Operator {
         let kind = self.world.random.below(3);
         if kind != 0 {
             let count = 1 << self.world.random.below(7);
-            let kept = disk
-                .log
-                .len()
-                .saturating_sub(count)
-                .max(self.lowest_cut(node));
+            let kept = disk.log.len().saturating_sub(count).max(self.lowest_cut(node));
             let lost = disk.log.split_off(kept);
             self.note(
                 "lost configurations",
@@ -247,28 +228,18 @@ impl Operator {
         let entries = payload::configurations_after(Index(0), &disk.log);
         let last_copy = entries.iter().rfind(|entry| {
             let has = |other: &NodeId| {
-                let block = self
-                    .host(*other)
-                    .durable
-                    .log
-                    .get(entry.block.index.0 as usize - 1);
+                let block = self.host(*other).durable.log.get(entry.block.index.0 as usize - 1);
                 *other != node && block.is_some_and(|block| block.term == entry.block.term)
             };
             !entry.configuration.voters().iter().any(has)
         });
-        last_copy
-            .map_or(Index(0), |entry| entry.block.index)
-            .max(disk.checkpoint)
-            .0 as usize
+        last_copy.map_or(Index(0), |entry| entry.block.index).max(disk.checkpoint).0 as usize
     }
 
     /// Replaces a removed replica with an empty one, which keeps only a tombstone.
     fn recreate_if_removed(&mut self, node: NodeId) {
         if self.host(node).durable.log.is_empty()
-            || self
-                .possible()
-                .iter()
-                .any(|known| known.members().contains(&node))
+            || self.possible().iter().any(|known| known.members().contains(&node))
         {
             return;
         }
@@ -291,36 +262,20 @@ impl Operator {
     }
 
     fn elect_without_a_minority(&mut self) {
-        if self
-            .world
-            .hosts
-            .iter()
-            .any(|host| host.durable.doubt.is_any())
-        {
+        if self.world.hosts.iter().any(|host| host.durable.doubt.is_any()) {
             return;
         }
         for _ in 0..4 {
             let any = slot(self.random_node());
-            let victim = self
-                .world
-                .leaders()
-                .pop()
-                .filter(|_| self.world.random.percent(70))
-                .unwrap_or(any);
+            let victim =
+                self.world.leaders().pop().filter(|_| self.world.random.percent(70)).unwrap_or(any);
             let survives = |node| slot(node) != victim && self.world.is_up(slot(node));
-            if self
-                .possible()
-                .iter()
-                .all(|known| is_quorum(known, survives))
-            {
+            if self.possible().iter().all(|known| is_quorum(known, survives)) {
                 self.world.crash(victim);
             }
         }
         self.wait_for_recovery();
-        assert!(
-            self.settled_leader().is_some(),
-            "a change finishes without a minority"
-        );
+        assert!(self.settled_leader().is_some(), "a change finishes without a minority");
         self.world.heal();
     }
 
@@ -337,10 +292,7 @@ impl Operator {
                 .iter()
                 .any(|set| 2 * set.iter().filter(is_unsure).count() > set.len())
         };
-        assert!(
-            self.possible().iter().any(is_blocked),
-            "an unsure minority recovers by itself"
-        );
+        assert!(self.possible().iter().any(is_blocked), "an unsure minority recovers by itself");
         // After the loss is accepted, every committed block that the newest log still holds must survive.
         let logs = members.iter().map(|node| &self.host(*node).durable.log);
         let newest = logs.max_by_key(|log| log_end(log)).unwrap();
@@ -350,10 +302,7 @@ impl Operator {
             .zip(newest)
             .take_while(|(block, entry)| **block == (entry.term, entry.sum))
             .count();
-        self.note(
-            "accepted losses of committed blocks",
-            kept < committed.len(),
-        );
+        self.note("accepted losses of committed blocks", kept < committed.len());
         self.note("accepted losses", true);
         self.world.oracle.forget_commits(kept);
         for known in self.possible() {
@@ -363,10 +312,7 @@ impl Operator {
             }
         }
         self.wait_for_recovery();
-        assert!(
-            self.settled_leader().is_some(),
-            "accepting the loss restores a leader"
-        );
+        assert!(self.settled_leader().is_some(), "accepting the loss restores a leader");
         // Removed replicas may hold lost blocks as committed, and must not return with them.
         for node in (1..=self.world.options.host_count).map(NodeId) {
             self.recreate_if_removed(node);
@@ -374,10 +320,7 @@ impl Operator {
     }
 
     fn move_to_random_voters(&mut self) {
-        let bits = 1 + self
-            .world
-            .random
-            .below((1 << self.world.options.host_count) - 1);
+        let bits = 1 + self.world.random.below((1 << self.world.options.host_count) - 1);
         let target = payload::founding(&payload::nodes((bits as u32) << 1)).configuration;
         for _ in 0..100 {
             if let Some(leader) = self.settled_leader() {
@@ -416,27 +359,11 @@ impl Operator {
         self.wait(6);
         for node in members {
             let raft = self.host(node).raft();
-            assert_eq!(
-                raft.term(),
-                beat.term,
-                "removed nodes do not disturb the group"
-            );
-            assert_eq!(
-                (raft.commit(), raft.durable()),
-                (last, last),
-                "every member catches up"
-            );
+            assert_eq!(raft.term(), beat.term, "removed nodes do not disturb the group");
+            assert_eq!((raft.commit(), raft.durable()), (last, last), "every member catches up");
             assert!(!raft.doubt().is_any(), "every member recovers");
-            assert_eq!(
-                *raft.faults(),
-                Default::default(),
-                "no member saw a protocol violation"
-            );
+            assert_eq!(*raft.faults(), Default::default(), "no member saw a protocol violation");
         }
-        assert_eq!(
-            self.world.oracle.read_ready_count,
-            read_count + 1,
-            "a read is served"
-        );
+        assert_eq!(self.world.oracle.read_ready_count, read_count + 1, "a read is served");
     }
 }

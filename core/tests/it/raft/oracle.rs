@@ -39,10 +39,7 @@ fn count_disks(
 ) -> (bool, usize) {
     let has = |host: &Host| selects(&host.durable) || host.lost_disks.iter().any(&selects);
     let is_quorum =
-        payload::is_quorum(
-            &entry.configuration,
-            |node| has(&hosts[node.0 as usize - 1]),
-        );
+        payload::is_quorum(&entry.configuration, |node| has(&hosts[node.0 as usize - 1]));
     (is_quorum, hosts.iter().filter(|host| has(host)).count())
 }
 
@@ -94,11 +91,7 @@ impl Oracle {
                         self.configurations.insert((entry.term, *index), found);
                     }
                     let sum = *self.blocks.entry((*index, entry.term)).or_insert(entry.sum);
-                    assert_eq!(
-                        sum, entry.sum,
-                        "log matching at {index} of term {}",
-                        entry.term
-                    );
+                    assert_eq!(sum, entry.sum, "log matching at {index} of term {}", entry.term);
                 }
             }
         }
@@ -114,19 +107,13 @@ impl Oracle {
                     hard.term > *term || (hard.term, hard.vote) == (*term, Some(host.me()))
                 };
                 let (is_quorum, count) = count_disks(hosts, &host.configuration_at(last), voted);
-                assert!(
-                    is_quorum,
-                    "elected in term {term}, the votes of {count} are durable"
-                );
+                assert!(is_quorum, "elected in term {term}, the votes of {count} are durable");
                 self.assert_complete(host, *term);
             }
             Output::Committed { index } => self.observe_commit(hosts, host, last, *index),
             Output::ReadReady { id, index } => {
                 let least = self.reads.remove(id).expect("a read ends once");
-                assert!(
-                    index.0 as usize >= least,
-                    "read {id} misses acknowledged writes"
-                );
+                assert!(index.0 as usize >= least, "read {id} misses acknowledged writes");
                 self.read_ready_count += 1;
             }
             Output::ReadFailed { id } => {
@@ -142,17 +129,10 @@ impl Oracle {
         let raft = host.raft();
         let count = self.commits.range(..=term).map(|it| *it.1).max();
         let committed = &self.committed[..count.unwrap_or(0)];
-        assert!(
-            raft.last().0 as usize >= committed.len(),
-            "leader completeness"
-        );
+        assert!(raft.last().0 as usize >= committed.len(), "leader completeness");
         for (i, expected) in committed.iter().enumerate() {
             let index = Index(i as u64 + 1);
-            assert_eq!(
-                identity(&host.entry(index)),
-                *expected,
-                "leader completeness at {index}"
-            );
+            assert_eq!(identity(&host.entry(index)), *expected, "leader completeness at {index}");
         }
     }
 
@@ -166,12 +146,7 @@ impl Oracle {
         for i in 0..index.0 as usize {
             let entry = identity(&host.committed[i]);
             if i < self.committed.len() {
-                assert_eq!(
-                    entry,
-                    self.committed[i],
-                    "one block is committed at {}",
-                    i + 1
-                );
+                assert_eq!(entry, self.committed[i], "one block is committed at {}", i + 1);
                 continue;
             }
             let durable = |disk: &Durable| disk.log.get(i).map(identity) == Some(entry);
@@ -193,61 +168,29 @@ impl Oracle {
                     == Some(identity(&host.entry(index)))
         };
         match *wire {
-            Wire::Message(Message::VoteReply {
-                pre: false,
-                granted: true,
-                term,
-                ..
-            }) => {
+            Wire::Message(Message::VoteReply { pre: false, granted: true, term, .. }) => {
                 let voted = *self.votes.entry((me, term)).or_insert(to);
                 assert_eq!(voted, to, "{me} votes once in term {term}");
                 let kept = hard.term > term || (hard.term, hard.vote) == (term, Some(to));
                 assert!(kept, "a vote is durable before it is sent");
             }
-            Wire::Message(Message::VoteRequest {
-                pre: false, term, ..
-            }) => {
+            Wire::Message(Message::VoteRequest { pre: false, term, .. }) => {
                 let voted = *self.votes.entry((me, term)).or_insert(me);
                 assert_eq!(voted, me, "{me} votes once in term {term}");
                 let kept = hard.term > term || (hard.term, hard.vote) == (term, Some(me));
-                assert!(
-                    kept,
-                    "a candidate's own vote is durable before it requests others"
-                );
+                assert!(kept, "a candidate's own vote is durable before it requests others");
             }
-            Wire::Message(Message::AppendAck {
-                term,
-                matched: true,
-                index,
-                ..
-            }) => {
-                assert!(
-                    hard.term >= term,
-                    "a term is durable before its acks are sent"
-                );
+            Wire::Message(Message::AppendAck { term, matched: true, index, .. }) => {
+                assert!(hard.term >= term, "a term is durable before its acks are sent");
                 // While the acknowledgement was held, a later term's leader may have truncated the block.
-                assert!(
-                    term != raft.term() || has_durably(index),
-                    "{index} acked, not durable"
-                );
+                assert!(term != raft.term() || has_durably(index), "{index} acked, not durable");
             }
             Wire::BeatAck(ack) if ack.durable > Index(0) => {
-                assert!(
-                    hard.term >= ack.term,
-                    "a term is durable before its acks are sent"
-                );
-                assert!(
-                    has_durably(ack.durable),
-                    "{} acked, not durable",
-                    ack.durable
-                );
+                assert!(hard.term >= ack.term, "a term is durable before its acks are sent");
+                assert!(has_durably(ack.durable), "{} acked, not durable", ack.durable);
             }
             Wire::Append { term, .. } => {
-                assert_eq!(
-                    (hard.term, hard.vote),
-                    (term, Some(me)),
-                    "a leader's term is durable"
-                );
+                assert_eq!((hard.term, hard.vote), (term, Some(me)), "a leader's term is durable");
             }
             _ => {}
         }

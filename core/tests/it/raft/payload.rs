@@ -19,10 +19,7 @@ pub(crate) fn decode(count: u32) -> Option<Configuration> {
 
 /// Decodes the set of nodes in the lowest byte of `bits`.
 pub(crate) fn nodes(bits: u32) -> Vec<NodeId> {
-    (1..8)
-        .filter(|id| bits >> id & 1 == 1)
-        .map(NodeId)
-        .collect()
+    (1..8).filter(|id| bits >> id & 1 == 1).map(NodeId).collect()
 }
 
 pub(crate) fn founding(voters: &[NodeId]) -> ConfigurationEntry {
@@ -30,30 +27,18 @@ pub(crate) fn founding(voters: &[NodeId]) -> ConfigurationEntry {
 }
 
 pub(crate) fn configuration_of((index, entry): (Index, &Entry)) -> Option<ConfigurationEntry> {
-    let block = BlockId {
-        index,
-        term: entry.term,
-    };
-    decode(entry.record_count).map(|configuration| ConfigurationEntry {
-        block,
-        configuration,
-    })
+    let block = BlockId { index, term: entry.term };
+    decode(entry.record_count).map(|configuration| ConfigurationEntry { block, configuration })
 }
 
 /// The configurations in the blocks that follow `previous`.
 pub(crate) fn configurations_after(previous: Index, entries: &[Entry]) -> Vec<ConfigurationEntry> {
-    (previous.0 + 1..)
-        .map(Index)
-        .zip(entries)
-        .filter_map(configuration_of)
-        .collect()
+    (previous.0 + 1..).map(Index).zip(entries).filter_map(configuration_of).collect()
 }
 
 /// The quorum rule, implemented independently of Raft for the oracles.
 pub(crate) fn is_quorum(configuration: &Configuration, selects: impl Fn(NodeId) -> bool) -> bool {
-    [configuration.voters(), configuration.outgoing()]
-        .iter()
-        .all(|set| {
-            set.is_empty() || 2 * set.iter().filter(|node| selects(**node)).count() > set.len()
-        })
+    [configuration.voters(), configuration.outgoing()].iter().all(|set| {
+        set.is_empty() || 2 * set.iter().filter(|node| selects(**node)).count() > set.len()
+    })
 }

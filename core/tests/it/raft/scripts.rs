@@ -47,12 +47,8 @@ impl Stage {
     fn run(&mut self, line: &str) {
         let words: Vec<_> = line.split_whitespace().collect();
         let number = |i: usize| -> u64 {
-            let word = words
-                .get(i)
-                .unwrap_or_else(|| panic!("{line}: a word is missing"));
-            word.trim_end_matches(':')
-                .parse()
-                .unwrap_or_else(|_| panic!("{line}: no number"))
+            let word = words.get(i).unwrap_or_else(|| panic!("{line}: a word is missing"));
+            word.trim_end_matches(':').parse().unwrap_or_else(|_| panic!("{line}: no number"))
         };
         let host = |i: usize| number(i) as usize - 1;
         match words[0] {
@@ -92,9 +88,7 @@ impl Stage {
             "read" => {
                 self.oracle.begin_read(number(2));
                 let id = number(2);
-                self.act(host(1), |host, now| {
-                    host.call(|raft, out| raft.read(now, id, out))
-                });
+                self.act(host(1), |host, now| host.call(|raft, out| raft.read(now, id, out)));
             }
             "transfer" => {
                 let to = node(number(2));
@@ -107,9 +101,7 @@ impl Stage {
             }
             "retarget" => {
                 let to = node(number(2));
-                self.act(host(1), |host, _| {
-                    host.call(|raft, out| raft.retarget(to, out))
-                });
+                self.act(host(1), |host, _| host.call(|raft, out| raft.retarget(to, out)));
             }
             "refused" => {
                 let peer = node(number(2));
@@ -119,9 +111,7 @@ impl Stage {
             }
             "connected" => {
                 let peer = node(number(2));
-                self.act(host(1), |host, _| {
-                    host.call(|raft, _| raft.on_peer_connected(peer))
-                });
+                self.act(host(1), |host, _| host.call(|raft, _| raft.on_peer_connected(peer)));
             }
             "release" => {
                 let through = Index(number(2));
@@ -151,9 +141,7 @@ impl Stage {
 
     fn start(&mut self, count: u64, group: u64) {
         let group = GroupId(group as u32);
-        self.hosts = (1..=count)
-            .map(|id| Host::new(Nanos(0), group, id, count, 1))
-            .collect();
+        self.hosts = (1..=count).map(|id| Host::new(Nanos(0), group, id, count, 1)).collect();
     }
 
     /// Restarts a host with blocks of these terms. Checksums depend only on the terms, so Log Matching holds.
@@ -199,16 +187,8 @@ impl Stage {
     fn wait(&mut self, span: u64) {
         let end = self.now + span;
         loop {
-            let due = |i: usize| {
-                self.hosts[i]
-                    .raft
-                    .as_ref()
-                    .map(|raft| (raft.deadline().0, i))
-            };
-            let next = (0..self.hosts.len())
-                .filter_map(due)
-                .min()
-                .filter(|(at, _)| *at <= end);
+            let due = |i: usize| self.hosts[i].raft.as_ref().map(|raft| (raft.deadline().0, i));
+            let next = (0..self.hosts.len()).filter_map(due).min().filter(|(at, _)| *at <= end);
             let Some((at, host)) = next else { break };
             self.now = self.now.max(at);
             self.tick(host);
@@ -287,11 +267,7 @@ impl Stage {
         let line = match deed {
             Did::Send { .. } | Did::Output(Output::Send { .. }) if self.quiet => return,
             Did::Send { to, wire } => format!("{me}->{to} {}", wire_text(wire)),
-            Did::Output(Output::Send {
-                to,
-                message,
-                after: After::Stored(lsn),
-            }) => {
+            Did::Output(Output::Send { to, message, after: After::Stored(lsn) }) => {
                 let text = message_text(message);
                 format!("{me} holds for {to} until {lsn} is stored: {text}")
             }
@@ -326,9 +302,7 @@ impl Stage {
                 Role::Candidate => "candidate",
                 Role::Leader => "leader",
             };
-            let leader = raft
-                .leader()
-                .map_or("-".to_string(), |leader| leader.to_string());
+            let leader = raft.leader().map_or("-".to_string(), |leader| leader.to_string());
             writeln!(
                 self.text,
                 "{me} {role} of {leader} in term {}, commit {} durable {} last {}",
@@ -354,18 +328,12 @@ fn span(word: &str) -> u64 {
     let micros = word.strip_suffix("us").map(|number| (number, 1_000));
     let millis = word.strip_suffix("ms").map(|number| (number, 1_000_000));
     let (number, unit) = micros.or(millis).expect("a duration ends in us or ms");
-    number
-        .parse::<u64>()
-        .expect("a duration starts with a number")
-        * unit
+    number.parse::<u64>().expect("a duration starts with a number") * unit
 }
 
 fn output_text(output: &Output) -> Option<String> {
     Some(match output {
-        Output::Persist(HardState {
-            term,
-            vote: Some(vote),
-        }) => {
+        Output::Persist(HardState { term, vote: Some(vote) }) => {
             format!("persists term {term}, vote {vote}")
         }
         Output::Persist(HardState { term, vote: None }) => format!("persists term {term}"),
@@ -388,12 +356,7 @@ fn wire_text(wire: &Wire) -> String {
     match wire {
         Wire::Message(message) => message_text(message),
         Wire::Report(report, _) => format!("{report:?}"),
-        Wire::Append {
-            term,
-            prev,
-            commit,
-            entries,
-        } => {
+        Wire::Append { term, prev, commit, entries } => {
             let terms: Vec<_> = entries.iter().map(|entry| entry.term.to_string()).collect();
             let (index, prev_term, terms) = (prev.0, prev.1, terms.join(" "));
             format!("append [{terms}] after {index}@{prev_term}, commit {commit}, in term {term}")
@@ -437,19 +400,14 @@ fn play(script: &str) -> String {
 #[test]
 fn scripts_read_as_written() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut paths: Vec<_> =
+        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() >= 10, "scripts are missing");
     let mut changed = Vec::new();
     for path in paths {
         let script = std::fs::read_to_string(&path).unwrap();
-        assert!(
-            script.starts_with("# "),
-            "{path:?} must start with a comment"
-        );
+        assert!(script.starts_with("# "), "{path:?} must start with a comment");
         let played = play(&script);
         if played == script {
             continue;
@@ -463,9 +421,5 @@ fn scripts_read_as_written() {
             changed.push(format!("{path:?}:{}\n  was {was:?}\n  is  {is:?}", at + 1));
         }
     }
-    assert!(
-        changed.is_empty(),
-        "transcripts have changed:\n{}",
-        changed.join("\n")
-    );
+    assert!(changed.is_empty(), "transcripts have changed:\n{}", changed.join("\n"));
 }

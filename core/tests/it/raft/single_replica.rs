@@ -16,10 +16,7 @@ pub(crate) fn entry(term: u64, lsn: u64, size: u32) -> Entry {
         term: Term(term),
         size,
         sum: 0,
-        place: Place {
-            lsn: Lsn(lsn),
-            offset: 64,
-        },
+        place: Place { lsn: Lsn(lsn), offset: 64 },
         first_offset: Offset(0),
         record_count: 0,
     }
@@ -43,10 +40,7 @@ pub(crate) fn beginning(
     for term in terms {
         tail.push(entry(*term, 0, 64));
     }
-    let hard = HardState {
-        term: tail.last_term(),
-        vote: None,
-    };
+    let hard = HardState { term: tail.last_term(), vote: None };
     (config, hard, tail)
 }
 
@@ -60,10 +54,7 @@ pub(crate) fn raft(me: u64, terms: &[u64]) -> Raft {
 }
 
 pub(crate) fn outbox(lsn: u64) -> Outbox {
-    Outbox {
-        lsn: Lsn(lsn),
-        list: Vec::new(),
-    }
+    Outbox { lsn: Lsn(lsn), list: Vec::new() }
 }
 
 /// Delivers one message, with the open write batch at `lsn`, and returns the outputs.
@@ -107,10 +98,8 @@ pub(crate) fn append(
     let mut out = outbox(lsn);
     let accepted = raft.append_entries(Nanos(1), node(1), &request, &mut out);
     if let Some(accepted) = accepted {
-        let fresh: Vec<_> = terms[accepted.skip..]
-            .iter()
-            .map(|term| entry(*term, lsn, 64))
-            .collect();
+        let fresh: Vec<_> =
+            terms[accepted.skip..].iter().map(|term| entry(*term, lsn, 64)).collect();
         raft.appended(Nanos(1), &fresh, &mut out);
     }
     (accepted.map(|accepted| accepted.skip), out.list)
@@ -119,11 +108,9 @@ pub(crate) fn append(
 /// The only acknowledgement among `outputs`.
 pub(crate) fn ack(outputs: &[Output]) -> (bool, Index, After) {
     let acks = outputs.iter().filter_map(|output| match output {
-        Output::Send {
-            message: Message::AppendAck { matched, index, .. },
-            after,
-            ..
-        } => Some((*matched, *index, *after)),
+        Output::Send { message: Message::AppendAck { matched, index, .. }, after, .. } => {
+            Some((*matched, *index, *after))
+        }
         _ => None,
     });
     let acks: Vec<_> = acks.collect();
@@ -133,53 +120,25 @@ pub(crate) fn ack(outputs: &[Output]) -> (bool, Index, After) {
 
 pub(crate) fn vote_request(term: u64, last: (u64, u64), pre: bool, transfer: bool) -> Message {
     let (last_index, last_term) = (Index(last.0), Term(last.1));
-    Message::VoteRequest {
-        pre,
-        transfer,
-        term: Term(term),
-        last_index,
-        last_term,
-    }
+    Message::VoteRequest { pre, transfer, term: Term(term), last_index, last_term }
 }
 
 pub(crate) fn vote_reply(term: u64, pre: bool, granted: bool, voter_term: u64) -> Message {
-    Message::VoteReply {
-        pre,
-        granted,
-        term: Term(term),
-        voter_term: Term(voter_term),
-    }
+    Message::VoteReply { pre, granted, term: Term(term), voter_term: Term(voter_term) }
 }
 
 pub(crate) fn matched(term: u64, index: u64) -> Message {
     let (term, index) = (Term(term), Index(index));
-    Message::AppendAck {
-        term,
-        matched: true,
-        index,
-        conflict_term: Term(0),
-        prev_index: Index(0),
-    }
+    Message::AppendAck { term, matched: true, index, conflict_term: Term(0), prev_index: Index(0) }
 }
 
 pub(crate) fn heartbeat(term: u64, commit: u64, durable: u64) -> Beat {
-    Beat {
-        term: Term(term),
-        commit: Index(commit),
-        durable: Index(durable),
-        round: 0,
-    }
+    Beat { term: Term(term), commit: Index(commit), durable: Index(durable), round: 0 }
 }
 
 pub(crate) fn granted(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| {
-        matches!(
-            output,
-            Output::Send {
-                message: Message::VoteReply { granted: true, .. },
-                ..
-            }
-        )
+        matches!(output, Output::Send { message: Message::VoteReply { granted: true, .. }, .. })
     })
 }
 
@@ -193,13 +152,7 @@ pub(crate) fn elect(raft: &mut Raft, lsn: u64) {
     step(raft, now.0, 2, vote_reply(term, true, true, term - 1), lsn);
     assert_eq!((raft.role(), raft.term()), (Role::Candidate, Term(term)));
     raft.stored(now, Lsn(lsn + 4096), &mut out);
-    step(
-        raft,
-        now.0,
-        2,
-        vote_reply(term, false, true, term),
-        lsn + 4096,
-    );
+    step(raft, now.0, 2, vote_reply(term, false, true, term), lsn + 4096);
     assert!(raft.is_leader());
     raft.propose(entry(term, lsn + 4096, 64));
 }
@@ -208,9 +161,7 @@ pub(crate) fn replicates(raft: &mut Raft, now: u64) -> Vec<(NodeId, Index, Index
     let mut out = outbox(1 << 40);
     raft.flush(Nanos(now), &mut out);
     let spans = out.list.iter().filter_map(|output| match output {
-        Output::Replicate {
-            to, first, last, ..
-        } => Some((*to, *first, *last)),
+        Output::Replicate { to, first, last, .. } => Some((*to, *first, *last)),
         _ => None,
     });
     spans.collect()

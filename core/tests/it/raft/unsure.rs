@@ -7,16 +7,8 @@ use ringwood_core::raft::{AppendRequest, Beat, Message, Output, Raft, Report, Ro
 use super::host::node;
 use super::single_replica::*;
 
-const LOG: Doubt = Doubt {
-    log: true,
-    vote: false,
-    holes: false,
-};
-const VOTE: Doubt = Doubt {
-    log: false,
-    vote: true,
-    holes: false,
-};
+const LOG: Doubt = Doubt { log: true, vote: false, holes: false };
+const VOTE: Doubt = Doubt { log: false, vote: true, holes: false };
 /// The request number of the second round of reports.
 const NUMBER: u64 = 7;
 
@@ -24,10 +16,7 @@ const NUMBER: u64 = 7;
 fn unsure(count: u64, terms: &[u64], doubt: Doubt) -> Raft {
     let mut raft = unsure_without_reports(count, terms, doubt);
     for from in 2..=count {
-        let first = Report {
-            number: NUMBER - 1,
-            ..report_of(1, (0, 0), 0, false)
-        };
+        let first = Report { number: NUMBER - 1, ..report_of(1, (0, 0), 0, false) };
         receive(&mut raft, from, first, 4096);
     }
     raft
@@ -75,10 +64,8 @@ fn blocks_of(raft: &mut Raft, term: u64, prev: (u64, u64), terms: &[u64], commit
     let mut out = outbox(lsn);
     let accepted = raft.append_entries(Nanos(1), node(2), &request, &mut out);
     if let Some(accepted) = accepted {
-        let entries: Vec<_> = terms[accepted.skip..]
-            .iter()
-            .map(|term| entry(*term, lsn, 64))
-            .collect();
+        let entries: Vec<_> =
+            terms[accepted.skip..].iter().map(|term| entry(*term, lsn, 64)).collect();
         raft.appended(Nanos(1), &entries, &mut out);
     }
 }
@@ -101,22 +88,14 @@ fn an_unsure_replica_requests_reports_and_neither_campaigns_nor_votes() {
                 request_count += 1;
             }
         }
-        assert!(
-            request_count > 20,
-            "only {request_count} requests were sent"
-        );
+        assert!(request_count > 20, "only {request_count} requests were sent");
         for pre in [true, false] {
             let request = vote_request(9, (99, 9), pre, false);
             assert!(!granted(&step(&mut raft, 1 << 40, 2, request, 4096)));
         }
         let now = raft.term();
         let mut out = outbox(8192);
-        raft.step(
-            Nanos(1 << 40),
-            node(2),
-            Message::TimeoutNow { term: now },
-            &mut out,
-        );
+        raft.step(Nanos(1 << 40), node(2), Message::TimeoutNow { term: now }, &mut out);
         raft.on_peer_refused(Nanos(1 << 40), node(2), &mut out);
         assert_eq!(raft.role(), Role::Follower);
     }
@@ -127,11 +106,7 @@ fn an_unsure_log_recovers_at_a_commit_index_from_its_leaders_term() {
     let mut raft = unsure(3, &[1, 1], LOG);
     blocks_of(&mut raft, 2, (2, 1), &[2], 0, 4096);
     raft.stored(Nanos(1), Lsn(8192), &mut outbox(8192));
-    assert_eq!(
-        raft.doubt(),
-        LOG,
-        "the leader has not reported its commit index"
-    );
+    assert_eq!(raft.doubt(), LOG, "the leader has not reported its commit index");
     // The reported commit index is from an older term, so blocks above it may have been committed too.
     receive(&mut raft, 2, report_of(2, (3, 2), 2, true), 8192);
     assert_eq!(raft.doubt(), LOG);
@@ -152,10 +127,7 @@ fn an_unsure_log_recovers_at_a_commit_index_from_its_leaders_term() {
 #[test]
 fn only_the_second_round_of_reports_counts() {
     let mut raft = unsure_without_reports(3, &[1, 1], LOG);
-    let first = |last: u64| Report {
-        number: NUMBER - 1,
-        ..report_of(1, (last, 1), 2, false)
-    };
+    let first = |last: u64| Report { number: NUMBER - 1, ..report_of(1, (last, 1), 2, false) };
     receive(&mut raft, 3, first(2), 4096);
     // Scenario: node 1 acknowledged block 3 before losing it, and node 3 did so after its first
     // report. The leader, node 2, then lost its own copy, which was not durable.
@@ -164,11 +136,7 @@ fn only_the_second_round_of_reports_counts() {
         matches!(output, Output::Send { message: Message::StateReport(report), .. }
             if !report.is_reply && report.number == NUMBER)
     };
-    assert_eq!(
-        out.iter().filter(is_request).count(),
-        2,
-        "the second round should start at once"
-    );
+    assert_eq!(out.iter().filter(is_request).count(), 2, "the second round should start at once");
     receive(&mut raft, 2, report_of(1, (2, 1), 2, false), 4096);
     assert!(!grants(&mut raft, 2, (2, 1)), "node 3 has not reported");
     receive(&mut raft, 3, report_of(1, (3, 1), 2, false), 4096);
@@ -180,10 +148,7 @@ fn only_the_second_round_of_reports_counts() {
 fn a_report_for_an_earlier_process_is_ignored() {
     let mut raft = unsure(3, &[1, 1], LOG);
     blocks_of(&mut raft, 1, (2, 1), &[], 2, 4096);
-    let stale = Report {
-        number: NUMBER - 2,
-        ..report_of(1, (2, 1), 2, true)
-    };
+    let stale = Report { number: NUMBER - 2, ..report_of(1, (2, 1), 2, true) };
     receive(&mut raft, 2, stale, 4096);
     let follower = report_of(1, (2, 1), 2, false);
     receive(&mut raft, 3, follower, 4096);
@@ -198,47 +163,25 @@ fn a_lost_vote_recovers_by_voting_for_itself_in_the_highest_reported_term() {
     // The replica may have forgotten a vote in a later term, so it follows no leader.
     blocks_of(&mut raft, 4, (2, 1), &[4], 0, 4096);
     assert_eq!((raft.last(), raft.leader()), (Index(2), None));
-    let beat = Beat {
-        term: Term(4),
-        commit: Index(2),
-        durable: Index(2),
-        round: 3,
-    };
+    let beat = Beat { term: Term(4), commit: Index(2), durable: Index(2), round: 3 };
     let ack = raft.on_beat(Nanos(1), node(2), &beat, &mut outbox(4096));
     assert_eq!((ack.round, ack.durable), (0, Index(0)));
     receive(&mut raft, 2, report_of(6, (3, 4), 2, false), 4096);
     assert_eq!(raft.doubt(), VOTE, "a report is missing");
     // Two lost votes of three are a quorum, which may have elected a leader in a forgotten term.
-    let unsure_report = Report {
-        doubt: VOTE,
-        ..report_of(3, (2, 1), 2, false)
-    };
+    let unsure_report = Report { doubt: VOTE, ..report_of(3, (2, 1), 2, false) };
     receive(&mut raft, 3, unsure_report, 4096);
     assert_eq!(raft.doubt(), VOTE);
     let out = receive(&mut raft, 3, report_of(5, (2, 1), 2, false), 8192);
     assert_eq!(raft.doubt(), Doubt::default());
-    let barred = HardState {
-        term: Term(6),
-        vote: Some(node(1)),
-    };
+    let barred = HardState { term: Term(6), vote: Some(node(1)) };
     assert!(out.contains(&Output::Doubts(Doubt::default())));
     assert!(out.contains(&Output::Persist(barred)) || raft.hard_state() == barred);
-    assert!(
-        !grants(&mut raft, 6, (9, 6)),
-        "the replica may have voted in this term"
-    );
+    assert!(!grants(&mut raft, 6, (9, 6)), "the replica may have voted in this term");
     assert!(grants(&mut raft, 7, (9, 6)));
     // Two lost votes of five are a minority, so neither replica waits for the other to recover.
     let mut raft = unsure(5, &[1, 1], VOTE);
-    receive(
-        &mut raft,
-        2,
-        Report {
-            doubt: VOTE,
-            ..report_of(3, (2, 1), 2, false)
-        },
-        4096,
-    );
+    receive(&mut raft, 2, Report { doubt: VOTE, ..report_of(3, (2, 1), 2, false) }, 4096);
     for from in 3..=5 {
         assert_eq!(raft.doubt(), VOTE);
         receive(&mut raft, from, report_of(4, (2, 1), 2, false), 8192);
@@ -256,23 +199,14 @@ fn with_all_reports_an_unsure_replica_votes_for_a_log_as_new_as_the_sure_ones() 
     reports(&mut raft);
     assert!(!grants(&mut raft, 4, (9, 4)), "a voter has not reported");
     receive(&mut raft, 4, report_of(5, (3, 2), 3, false), 1 << 20);
-    assert!(
-        !grants(&mut raft, 5, (5, 2)),
-        "the term is not above all reported terms"
-    );
-    assert!(
-        !grants(&mut raft, 6, (4, 2)),
-        "a sure replica has a longer log"
-    );
+    assert!(!grants(&mut raft, 5, (5, 2)), "the term is not above all reported terms");
+    assert!(!grants(&mut raft, 6, (4, 2)), "a sure replica has a longer log");
     assert!(grants(&mut raft, 7, (5, 2)));
     // Three unsure replicas of four are a quorum, so nobody knows what was committed.
     let mut raft = unsure(4, &[1, 1], LOG);
     reports(&mut raft);
     for from in [3, 4] {
-        let unsure_report = Report {
-            doubt: LOG,
-            ..report_of(2, (3, 2), 3, false)
-        };
+        let unsure_report = Report { doubt: LOG, ..report_of(2, (3, 2), 3, false) };
         receive(&mut raft, from, unsure_report, 4096);
     }
     assert!(!grants(&mut raft, 9, (9, 9)));
@@ -283,10 +217,7 @@ fn with_all_reports_an_unsure_replica_votes_for_a_log_as_new_as_the_sure_ones() 
 fn a_gap_can_be_filled_after_the_blocks_before_it_were_compacted() {
     let (mut config, hard, tail) = beginning(0, 1, 3, &[1, 1, 1]);
     config.bounds.tail_keep_count = 0;
-    let holes = Doubt {
-        holes: true,
-        ..Doubt::default()
-    };
+    let holes = Doubt { holes: true, ..Doubt::default() };
     let mut whole = tail.clone();
     let mut raft = Raft::doubting(Nanos(0), config, hard, tail, Index(2), holes, 3);
     raft.stored(Nanos(1), Lsn(4096), &mut outbox(4096));
@@ -302,17 +233,11 @@ fn a_gap_can_be_filled_after_the_blocks_before_it_were_compacted() {
 /// Even if a gap's last block was never committed, its earlier blocks may have been.
 #[test]
 fn abandoning_a_gap_leaves_the_end_sure_only_if_its_first_block_cannot_have_committed() {
-    let holes = Doubt {
-        holes: true,
-        ..Doubt::default()
-    };
+    let holes = Doubt { holes: true, ..Doubt::default() };
     let gave_up = |others: &[(u64, Doubt)]| {
         let mut raft = unsure(4, &[1, 1], holes);
         for (from, (last, doubt)) in (2..).zip(others) {
-            let report = Report {
-                doubt: *doubt,
-                ..report_of(2, (*last, 1), 2, false)
-            };
+            let report = Report { doubt: *doubt, ..report_of(2, (*last, 1), 2, false) };
             receive(&mut raft, from, report, 4096);
         }
         let has_given_up = raft.gave_up(&mut outbox(4096));
@@ -331,20 +256,13 @@ fn abandoning_a_gap_leaves_the_end_sure_only_if_its_first_block_cannot_have_comm
 #[test]
 fn after_an_accepted_loss_the_newest_log_continues() {
     let both = Doubt { vote: true, ..LOG };
-    let report = |last: (u64, u64), doubt: Doubt| Report {
-        doubt,
-        ..report_of(3, last, 0, false)
-    };
+    let report = |last: (u64, u64), doubt: Doubt| Report { doubt, ..report_of(3, last, 0, false) };
     let unsure_with = |doubt: Doubt, others: [Report; 2]| {
         let mut raft = unsure(3, &[1, 1], doubt);
         receive(&mut raft, 2, others[0], 4096);
         assert_eq!(raft.doubt(), doubt, "a report is missing");
         raft.accept_loss(&mut outbox(4096));
-        assert_eq!(
-            raft.doubt(),
-            doubt,
-            "the missing voter may have a longer log"
-        );
+        assert_eq!(raft.doubt(), doubt, "the missing voter may have a longer log");
         receive(&mut raft, 3, others[1], 8192);
         raft
     };

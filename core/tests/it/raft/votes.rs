@@ -28,11 +28,7 @@ fn acks_and_votes_of_older_terms_are_not_counted() {
     assert_eq!(raft.progress(node(2)).unwrap().matched(), Index(0));
     step(&mut raft, now, 2, matched(3, 2), 20480);
     assert_eq!(raft.progress(node(2)).unwrap().matched(), Index(2));
-    assert_eq!(
-        raft.commit(),
-        Index(0),
-        "two blocks of term 1 on two of three are not committed"
-    );
+    assert_eq!(raft.commit(), Index(0), "two blocks of term 1 on two of three are not committed");
     raft.stored(Nanos(now), Lsn(20480), &mut outbox(20480));
     step(&mut raft, now, 2, matched(3, 3), 20480);
     assert_eq!(raft.commit(), Index(3));
@@ -43,17 +39,9 @@ fn acks_and_votes_of_older_terms_are_not_counted() {
     step(&mut raft, now.0, 2, vote_reply(1, true, true, 0), 4096);
     step(&mut raft, now.0, 3, vote_reply(1, true, true, 0), 4096);
     raft.stored(now, Lsn(8192), &mut outbox(8192));
-    assert_eq!(
-        raft.role(),
-        Role::Candidate,
-        "a pre-vote was counted as a vote"
-    );
+    assert_eq!(raft.role(), Role::Candidate, "a pre-vote was counted as a vote");
     step(&mut raft, now.0, 2, vote_reply(0, false, true, 0), 8192);
-    assert_eq!(
-        raft.role(),
-        Role::Candidate,
-        "a vote of an older term was counted"
-    );
+    assert_eq!(raft.role(), Role::Candidate, "a vote of an older term was counted");
 }
 
 #[test]
@@ -85,24 +73,13 @@ fn a_follower_with_a_live_leader_votes_only_for_that_leader_or_a_transfer() {
 #[test]
 fn a_long_election_timeout_does_not_delay_votes_for_others() {
     let mut raft = raft(2, &[1]);
-    raft.set_timeouts(Timeouts {
-        election: Nanos(20 * T),
-        patience: Nanos(T),
-        ..*raft.timeouts()
-    });
+    raft.set_timeouts(Timeouts { election: Nanos(20 * T), patience: Nanos(T), ..*raft.timeouts() });
     append(&mut raft, 1, (1, 1), &[], 4096);
     for (now, is_granted) in [(T - 1, false), (T + 1, true)] {
         let request = vote_request(2, (9, 1), true, false);
-        assert_eq!(
-            granted(&step(&mut raft, now, 3, request, 4096)),
-            is_granted,
-            "{now}"
-        );
+        assert_eq!(granted(&step(&mut raft, now, 3, request, 4096)), is_granted, "{now}");
     }
-    assert!(
-        raft.deadline() > Nanos(20 * T),
-        "the replica's own timer should use the long timeout"
-    );
+    assert!(raft.deadline() > Nanos(20 * T), "the replica's own timer should use the long timeout");
 }
 
 #[test]
@@ -122,12 +99,7 @@ fn a_leader_steps_down_for_a_vote_request_only_in_a_transfer() {
 
 #[test]
 fn logs_are_compared_by_term_and_then_by_length() {
-    for (last, expected) in [
-        ((3, 2), true),
-        ((2, 3), true),
-        ((2, 2), false),
-        ((9, 1), false),
-    ] {
+    for (last, expected) in [((3, 2), true), ((2, 3), true), ((2, 2), false), ((9, 1), false)] {
         for pre in [true, false] {
             let mut raft = raft(2, &[1, 2, 2]);
             let outputs = step(&mut raft, 0, 3, vote_request(7, last, pre, false), 4096);
@@ -144,13 +116,7 @@ fn a_vote_is_repeated_to_the_same_candidate_and_refused_to_others() {
     let outputs = step(&mut raft, 0, 3, vote_request(1, (0, 0), false, false), 8192);
     assert!(granted(&outputs));
     assert_eq!(outputs.len(), 1, "nothing new is persisted");
-    assert!(matches!(
-        outputs[0],
-        Output::Send {
-            after: After::Stored(Lsn(4096)),
-            ..
-        }
-    ));
+    assert!(matches!(outputs[0], Output::Send { after: After::Stored(Lsn(4096)), .. }));
     let request = vote_request(1, (9, 0), false, false);
     assert!(!granted(&step(&mut raft, 0, 1, request, 8192)));
 }
@@ -187,10 +153,7 @@ fn invalid_numbers_and_unknown_senders_change_nothing() {
         Message::TimeoutNow { term: Term(huge) },
     ];
     for message in invalid {
-        assert!(
-            step(&mut raft, 1, 1, message, 4096).is_empty(),
-            "{message:?}"
-        );
+        assert!(step(&mut raft, 1, 1, message, 4096).is_empty(), "{message:?}");
     }
     let (skip, outputs) = append(&mut raft, huge, (0, 0), &[1], 4096);
     assert_eq!((skip, outputs.len()), (None, 0));
@@ -254,20 +217,11 @@ fn the_wait_for_votes_grows_with_the_disks_latency() {
         candidate.tick(candidate.deadline(), &mut outbox(8192));
     }
     candidate.stored(stored, Lsn(8192), &mut outbox(8192));
-    assert_eq!(
-        (candidate.role(), candidate.term()),
-        (Role::Candidate, Term(1))
-    );
+    assert_eq!((candidate.role(), candidate.term()), (Role::Candidate, Term(1)));
     assert!(candidate.deadline().since(stored).0 >= 2 * second.0);
 
     let mut voter = raft(2, &[]);
-    step(
-        &mut voter,
-        1,
-        1,
-        vote_request(1, (0, 0), false, false),
-        4096,
-    );
+    step(&mut voter, 1, 1, vote_request(1, (0, 0), false, false), 4096);
     while voter.deadline() < second {
         voter.tick(voter.deadline(), &mut outbox(8192));
     }

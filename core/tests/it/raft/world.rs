@@ -174,9 +174,8 @@ impl World {
     pub(crate) fn with(options: Options, mut random: Random, seed: u64) -> Self {
         let count = options.host_count;
         let group = GroupId(random.below(5) as u32);
-        let mut hosts: Vec<_> = (1..=count)
-            .map(|id| Host::new(Nanos(0), group, id, count, seed))
-            .collect();
+        let mut hosts: Vec<_> =
+            (1..=count).map(|id| Host::new(Nanos(0), group, id, count, seed)).collect();
         for host in &mut hosts {
             host.config.bounds.tail_keep_count = options.tail_keep_count;
             host.raft = None;
@@ -219,19 +218,12 @@ impl World {
 
     pub(crate) fn leaders(&self) -> Vec<usize> {
         let leads = |host: &Host| host.raft.as_ref().is_some_and(|raft| raft.is_leader());
-        (0..self.hosts.len())
-            .filter(|i| leads(&self.hosts[*i]))
-            .collect()
+        (0..self.hosts.len()).filter(|i| leads(&self.hosts[*i])).collect()
     }
 
     pub(crate) fn run_until(&mut self, end: u64) {
         loop {
-            let due = |i: usize| {
-                self.hosts[i]
-                    .raft
-                    .as_ref()
-                    .map(|raft| (raft.deadline().0, i))
-            };
+            let due = |i: usize| self.hosts[i].raft.as_ref().map(|raft| (raft.deadline().0, i));
             let deadline = (0..self.hosts.len()).filter_map(due).min();
             let event_at = self.queue.first_key_value().map(|((at, _), _)| *at);
             let deadline_at = deadline.map_or(u64::MAX, |(at, _)| at);
@@ -253,12 +245,7 @@ impl World {
     pub(crate) fn handle(&mut self, event: Event) {
         let now = Nanos(self.now);
         match event {
-            Event::Deliver {
-                from,
-                to,
-                wire,
-                generation,
-            } => {
+            Event::Deliver { from, to, wire, generation } => {
                 // A restarted node's connection replaces the old one, so what it sent before
                 // losing data cannot arrive after what it sent since.
                 let link = &mut self.links[from.0 as usize - 1][to];
@@ -332,10 +319,7 @@ impl World {
         let now = Nanos(self.now);
         self.hosts[host].call(|raft, out| raft.tick(now, out));
         self.hosts[host].end_turn(now);
-        assert!(
-            self.hosts[host].raft().deadline() > now,
-            "a tick handles all due timers"
-        );
+        assert!(self.hosts[host].raft().deadline() > now, "a tick handles all due timers");
         self.settle(host);
     }
 
@@ -387,26 +371,14 @@ impl World {
             }
             let generation = self.hosts[from].lost_disks.len();
             let (from, wire) = (node(from as u64 + 1), wire.clone());
-            self.schedule(
-                delay,
-                Event::Deliver {
-                    from,
-                    to,
-                    wire,
-                    generation,
-                },
-            );
+            self.schedule(delay, Event::Deliver { from, to, wire, generation });
         }
     }
 
     pub(crate) fn chaos(&mut self) {
         let host = self.random.below(self.options.host_count) as usize;
         if self.random.percent(self.options.crash_percent) {
-            if self.is_up(host) {
-                self.crash(host)
-            } else {
-                self.restart(host)
-            }
+            if self.is_up(host) { self.crash(host) } else { self.restart(host) }
         }
         if self.random.percent(self.options.part_percent) {
             self.part();
@@ -492,10 +464,8 @@ impl World {
     pub(crate) fn mischief(&mut self, host: usize) {
         let now = Nanos(self.now);
         let peer = node(1 + self.random.below(self.options.host_count));
-        let leader = self.hosts[host]
-            .raft()
-            .leader()
-            .filter(|leader| *leader != node(host as u64 + 1));
+        let leader =
+            self.hosts[host].raft().leader().filter(|leader| *leader != node(host as u64 + 1));
         match self.random.below(10) {
             0 => self.hosts[host].miss_next = true,
             1 => self.hosts[host].fail_next = true,
@@ -520,9 +490,7 @@ impl World {
             }
             // A delayed TimeoutNow, or one from a transfer that the leader has since aborted.
             _ => {
-                let message = Message::TimeoutNow {
-                    term: self.hosts[host].raft().term(),
-                };
+                let message = Message::TimeoutNow { term: self.hosts[host].raft().term() };
                 if let Some(leader) = leader {
                     let wire = Wire::Message(message);
                     self.hosts[host].receive(now, leader, wire, usize::MAX);
@@ -598,32 +566,16 @@ impl World {
         let ready_count = self.oracle.read_ready_count;
         self.after_input(leader);
         self.run_until(self.now + 2 * span);
-        assert_eq!(
-            self.oracle.read_ready_count,
-            ready_count + 1,
-            "a read is served"
-        );
+        assert_eq!(self.oracle.read_ready_count, ready_count + 1, "a read is served");
         let last = self.hosts[leader].raft().last();
         for host in &self.hosts {
             let raft = host.raft();
-            assert_eq!(
-                raft.leader(),
-                Some(node(leader as u64 + 1)),
-                "all follow the leader"
-            );
+            assert_eq!(raft.leader(), Some(node(leader as u64 + 1)), "all follow the leader");
             assert_eq!(raft.term(), term, "a healthy group keeps its term");
             assert_eq!(raft.commit(), last, "everything proposed is committed");
             assert_eq!(raft.durable(), last, "everything proposed is durable");
-            assert_eq!(
-                raft.faults().disagreement_count,
-                0,
-                "no replica saw a protocol violation"
-            );
-            assert_eq!(
-                raft.faults().malformed_count,
-                0,
-                "no replica received a malformed message"
-            );
+            assert_eq!(raft.faults().disagreement_count, 0, "no replica saw a protocol violation");
+            assert_eq!(raft.faults().malformed_count, 0, "no replica received a malformed message");
         }
     }
 }

@@ -147,21 +147,13 @@ fn a_second_referral_does_not_request_stored_blocks_again() {
     turns(&mut bench, 6);
     assert_eq!(bench.acked(LOG), LAST);
 
-    assert_eq!(
-        requested(&bench),
-        [2, 6, 6, 10],
-        "only the unanswered request should be repeated"
-    );
+    assert_eq!(requested(&bench), [2, 6, 6, 10], "only the unanswered request should be repeated");
 }
 
 #[test]
 fn a_source_without_the_blocks_ends_the_referral() {
-    let outcomes = [
-        BlockOutcome::Absent,
-        BlockOutcome::Lost,
-        BlockOutcome::Trimmed,
-        BlockOutcome::Busy,
-    ];
+    let outcomes =
+        [BlockOutcome::Absent, BlockOutcome::Lost, BlockOutcome::Trimmed, BlockOutcome::Busy];
     for outcome in outcomes {
         let mut bench = follower();
         bench.peers.block_outcome = Some(outcome);
@@ -195,16 +187,10 @@ fn a_silent_source_ends_the_referral_after_a_second() {
 fn blocks_that_are_not_the_leaders_are_refused() {
     let other = history(101);
     let at = |history: &BTreeMap<(u32, u64), Bytes>, range: std::ops::RangeInclusive<u64>| {
-        range
-            .map(|at| history[&(LOG, at)].clone())
-            .collect::<Vec<_>>()
+        range.map(|at| history[&(LOG, at)].clone()).collect::<Vec<_>>()
     };
     let own = history(1);
-    assert_eq!(
-        own[&(LOG, 1)],
-        other[&(LOG, 1)],
-        "the logs should share the no-op"
-    );
+    assert_eq!(own[&(LOG, 1)], other[&(LOG, 1)], "the logs should share the no-op");
     let mut damaged = at(&own, 2..=5);
     let mut bytes = damaged[2].to_vec();
     bytes[700] ^= 1;
@@ -212,10 +198,7 @@ fn blocks_that_are_not_the_leaders_are_refused() {
     let cases: [(&str, Vec<Bytes>); 7] = [
         ("another log, to its end", at(&other, 2..=LAST)),
         ("the middle of another log", at(&other, 3..=5)),
-        (
-            "another log behind the first block",
-            [at(&own, 2..=2), at(&other, 3..=6)].concat(),
-        ),
+        ("another log behind the first block", [at(&own, 2..=2), at(&other, 3..=6)].concat()),
         ("a gap", [at(&own, 2..=3), at(&own, 5..=6)].concat()),
         ("nothing", Vec::new()),
         ("damaged", damaged),
@@ -257,11 +240,7 @@ fn a_block_reply_must_match_the_source_and_number_of_the_request() {
 fn an_unusable_referral_is_ended_or_ignored() {
     let good = referral(&follower());
     // Referrals that are stale, invalid or already satisfied are ignored.
-    let range = |first, last| Referral {
-        first,
-        last,
-        ..good
-    };
+    let range = |first, last| Referral { first, last, ..good };
     let from = |source| Referral { source, ..good };
     let term = TERM - 1;
     let ignored = [
@@ -302,10 +281,7 @@ fn an_unusable_referral_is_ended_or_ignored() {
 #[test]
 fn a_referral_that_overtakes_its_leaders_first_heartbeat_is_ended() {
     let mut bench = follower();
-    let early = Referral {
-        term: TERM + 1,
-        ..referral(&bench)
-    };
+    let early = Referral { term: TERM + 1, ..referral(&bench) };
     bench.send(BULK, &early, &[]);
     bench.turns(1);
     assert_eq!(counts(&bench), (0, 1));
@@ -320,11 +296,7 @@ fn a_new_leader_cancels_the_catch_up() {
     bench.turns(3);
     let blocks = blocks(&bench, 2, 5);
     reply(&mut bench, &request, &blocks);
-    assert_eq!(
-        bench.acked(LOG),
-        1,
-        "blocks of the old referral were accepted"
-    );
+    assert_eq!(bench.acked(LOG), 1, "blocks of the old referral were accepted");
     assert!(bench.peers.referral_ends.is_empty());
 }
 
@@ -344,10 +316,7 @@ fn blocks_from_another_follower_do_not_reset_the_election_timer() {
             _ => break,
         }
     }
-    assert!(
-        bench.peers.vote_requests > before,
-        "the node did not campaign"
-    );
+    assert!(bench.peers.vote_requests > before, "the node did not campaign");
 }
 
 #[test]

@@ -34,10 +34,7 @@ fn leader_with_latency(has_reported: bool, latency: Nanos) -> (Bench, u64) {
         bench.report_checksum(NodeId(3), LOG, COUNT + 1);
         bench.turns(2);
     }
-    assert!(
-        bench.peers.chunks.is_empty(),
-        "blocks were sent to an offline node"
-    );
+    assert!(bench.peers.chunks.is_empty(), "blocks were sent to an offline node");
     (bench, matched)
 }
 
@@ -53,11 +50,7 @@ fn acknowledge(bench: &mut Bench, referral: &Referral, index: u64) {
 }
 
 fn end_of(referral: &Referral) -> ReferralEnd {
-    ReferralEnd {
-        term: referral.term,
-        source: referral.source,
-        group: referral.group,
-    }
+    ReferralEnd { term: referral.term, source: referral.source, group: referral.group }
 }
 
 #[test]
@@ -93,22 +86,10 @@ fn the_leader_sends_the_rest_when_a_follower_ends_its_referral() {
     acknowledge(&mut bench, &referral, matched + 9);
     bench.send(PEER, &end_of(&referral), &[]);
     bench.turns(400);
-    assert_eq!(
-        bench.peers.chunks[0],
-        matched + 10,
-        "acknowledged blocks were sent again"
-    );
-    assert!(
-        bench.peers.chunks.is_sorted(),
-        "a chunk was sent twice: {:?}",
-        bench.peers.chunks
-    );
+    assert_eq!(bench.peers.chunks[0], matched + 10, "acknowledged blocks were sent again");
+    assert!(bench.peers.chunks.is_sorted(), "a chunk was sent twice: {:?}", bench.peers.chunks);
     assert_eq!(bench.matched(LOG), COUNT + 1);
-    assert_eq!(
-        bench.peers.referrals.len(),
-        1,
-        "the failed source was used again"
-    );
+    assert_eq!(bench.peers.referrals.len(), 1, "the failed source was used again");
 }
 
 #[test]
@@ -116,10 +97,7 @@ fn the_leader_sends_the_blocks_when_a_referral_makes_no_progress() {
     let (mut bench, matched) = leader(true);
     reconnect(&mut bench);
     bench.turns(1_900);
-    assert_eq!(
-        (bench.peers.referrals.len(), bench.peers.chunks.len()),
-        (1, 0)
-    );
+    assert_eq!((bench.peers.referrals.len(), bench.peers.chunks.len()), (1, 0));
     bench.turns(600);
     assert_eq!(bench.peers.chunks[0], matched + 1);
     assert_eq!(bench.matched(LOG), COUNT + 1);
@@ -173,11 +151,7 @@ fn no_referral_is_made_over_a_high_latency_link() {
 #[test]
 fn an_unexpected_referral_end_is_ignored() {
     let (mut bench, _) = leader(true);
-    let mut stray = ReferralEnd {
-        term: 1,
-        source: 3,
-        group: LOG,
-    };
+    let mut stray = ReferralEnd { term: 1, source: 3, group: LOG };
     bench.send(PEER, &stray, &[]);
     stray.group = 77;
     bench.send(PEER, &stray, &[]);
@@ -191,10 +165,7 @@ fn an_unexpected_referral_end_is_ignored() {
         bench.send(PEER, &ReferralEnd { source, ..end }, &[]);
     }
     bench.turns(100);
-    assert_eq!(
-        (bench.peers.referrals.len(), bench.peers.chunks.len()),
-        (1, 0)
-    );
+    assert_eq!((bench.peers.referrals.len(), bench.peers.chunks.len()), (1, 0));
 }
 
 #[test]

@@ -43,10 +43,7 @@ fn appends_continue_while_one_chunk_is_read_at_a_time() {
         }
     }
     // Node 2 gets no new blocks before the old ones, and no read starts for the other log.
-    assert_eq!(
-        (bench.disk.segment_read_size, bench.peers.chunks.len()),
-        (0, 0)
-    );
+    assert_eq!((bench.disk.segment_read_size, bench.peers.chunks.len()), (0, 0));
     bench.release_read();
     bench.turns(400);
     for log in LOGS {
@@ -62,27 +59,14 @@ fn block_requests_beyond_the_limit_are_refused_as_busy() {
     let sum = header_of(&last).sum;
     let count = ANSWER_COUNT_MAX as u64 + 9;
     for number in 0..count {
-        let request = BlockRequest {
-            number,
-            first: 39,
-            last: 40,
-            group: 1,
-            sum,
-            ..BlockRequest::default()
-        };
+        let request =
+            BlockRequest { number, first: 39, last: 40, group: 1, sum, ..BlockRequest::default() };
         bench.send(BULK, &request, &[]);
     }
     bench.turns(60);
     let outcomes = |bench: &Bench| Vec::from_iter(bench.peers.block_replies.iter().map(|it| it.0));
-    assert_eq!(
-        outcomes(&bench),
-        [BlockOutcome::Busy; 9],
-        "the other requests should wait"
-    );
+    assert_eq!(outcomes(&bench), [BlockOutcome::Busy; 9], "the other requests should wait");
     bench.release_read();
     bench.turns(60);
-    assert_eq!(
-        outcomes(&bench)[9..],
-        [BlockOutcome::Found; ANSWER_COUNT_MAX]
-    );
+    assert_eq!(outcomes(&bench)[9..], [BlockOutcome::Found; ANSWER_COUNT_MAX]);
 }

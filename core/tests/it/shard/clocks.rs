@@ -12,15 +12,9 @@ const GROUP: GroupId = GroupId(1);
 /// Three nodes with a log that keeps records for 20 s, and its leader.
 fn cluster() -> (Cluster, usize) {
     let mut cluster = Cluster::new(3);
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|it| it.clock_error = Some(0));
+    cluster.nodes.iter_mut().for_each(|it| it.clock_error = Some(0));
     cluster.create(&[0, 1, 2]);
-    let limits = Retention {
-        bytes: None,
-        seconds: Some(20),
-    };
+    let limits = Retention { bytes: None, seconds: Some(20) };
     cluster.alter(GROUP, |log, _| log.retention = Some(limits));
     cluster.settle();
     let leader = cluster.leader(GROUP);
@@ -71,11 +65,7 @@ fn after_restarts_the_dates_of_a_majority_decide() {
         cluster.nodes[wrong].clock_error = Some(0);
         for has_expired in [false, true] {
             (0..3).for_each(|it| cluster.restart(it));
-            assert_eq!(
-                start_after(&mut cluster, 14) > 0,
-                has_expired,
-                "{wrong} {error}"
-            );
+            assert_eq!(start_after(&mut cluster, 14) > 0, has_expired, "{wrong} {error}");
         }
     }
 }
@@ -89,9 +79,7 @@ fn the_true_time_is_within_the_bounds_and_a_wrong_clock_raises_an_alarm() {
             cluster.run(12_000);
             for node in 0..count {
                 let (dates, right) = dates(&mut cluster, node);
-                let Dates {
-                    earliest, latest, ..
-                } = dates.unwrap();
+                let Dates { earliest, latest, .. } = dates.unwrap();
                 assert!((earliest..=latest).contains(&right));
                 assert_eq!(latest - earliest < 5_000, count == 3);
                 let has_alarm = !cluster.nodes[node].observe().alarms.is_empty();

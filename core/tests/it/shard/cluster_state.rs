@@ -19,10 +19,7 @@ fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
 }
 
 fn tell(cluster: &mut Cluster, node: usize, identity: u64, access_revision: u64) {
-    let state = ClusterState {
-        identity,
-        access_revision,
-    };
+    let state = ClusterState { identity, access_revision };
     cluster.nodes[node].tell(Event::Learn(state));
 }
 
@@ -40,10 +37,7 @@ fn a_node_that_holds_a_record_knows_of_earlier_revocations_even_after_a_crash() 
         cluster.run(seed as usize % 6);
         let check = |cluster: &Cluster| {
             let state = cluster.nodes[follower].query().cluster_state();
-            assert!(
-                size(cluster) == before || state.access_revision == 9,
-                "seed {seed}"
-            );
+            assert!(size(cluster) == before || state.access_revision == 9, "seed {seed}");
         };
         check(&cluster);
         cluster.crash(follower);
@@ -92,9 +86,7 @@ fn a_node_of_another_cluster_gets_no_record_and_announces_nothing() {
 fn retention_waits_for_a_revision_that_a_peer_has_announced() {
     let (mut cluster, log, _, follower) = start(0);
     let (bytes, seconds) = (None, Some(1));
-    cluster.alter(log, |it, _| {
-        it.retention = Some(Retention { bytes, seconds })
-    });
+    cluster.alter(log, |it, _| it.retention = Some(Retention { bytes, seconds }));
     tell(&mut cluster, follower, 0, 99);
     for first_offset in [0, 1] {
         cluster.run(4_100);
@@ -113,9 +105,7 @@ fn retention_waits_after_a_start_until_the_node_has_the_current_limits() {
     cluster.nodes[0].reads_catalog = false;
     cluster.restart(0);
     let (bytes, seconds) = (None, Some(1));
-    cluster.alter(log, |it, _| {
-        it.retention = Some(Retention { bytes, seconds })
-    });
+    cluster.alter(log, |it, _| it.retention = Some(Retention { bytes, seconds }));
     let start = |cluster: &mut Cluster| {
         cluster.run(4_100);
         cluster.send_fetch(0, log, 0, 0);

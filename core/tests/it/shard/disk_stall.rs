@@ -32,10 +32,7 @@ fn time_to_transfer(bench: &mut Bench) -> Option<Nanos> {
             return Some(bench.now.since(start));
         }
     }
-    assert!(
-        bench.peers.successors.is_empty(),
-        "only one log was transferred"
-    );
+    assert!(bench.peers.successors.is_empty(), "only one log was transferred");
     None
 }
 
@@ -45,27 +42,13 @@ fn a_leader_with_a_stalled_disk_transfers_all_logs() {
     let request = bench.append(LOG, 0, &record(100, 1));
     bench.stall_journal(true);
     bench.run_for(Nanos::from_millis(5));
-    assert_eq!(
-        bench.client.appends[&request].outcome,
-        Outcome::Committed.code()
-    );
+    assert_eq!(bench.client.appends[&request].outcome, Outcome::Committed.code());
     let elapsed = time_to_transfer(&mut bench).expect("the logs are transferred");
     let elapsed = Nanos::from_millis(5).after(elapsed);
-    assert!(
-        (TIMEOUT.0..2 * TIMEOUT.0).contains(&elapsed.0),
-        "after {elapsed}"
-    );
-    let groups: Vec<u32> = bench
-        .peers
-        .successors
-        .iter()
-        .map(|(_, group)| *group)
-        .collect();
+    assert!((TIMEOUT.0..2 * TIMEOUT.0).contains(&elapsed.0), "after {elapsed}");
+    let groups: Vec<u32> = bench.peers.successors.iter().map(|(_, group)| *group).collect();
     assert_eq!(groups, [LOG, OTHER]);
-    let text = bench
-        .notices
-        .last()
-        .expect("the alarm should also be logged");
+    let text = bench.notices.last().expect("the alarm should also be logged");
     assert!(text.ends_with("leadership was handed over"), "{text}");
 }
 
@@ -142,11 +125,5 @@ fn a_second_stall_soon_after_the_first_transfers_nothing() {
     bench.append(LOG, 2, &record(100, 3));
     let elapsed = time_to_transfer(&mut bench).expect("the hold-off has expired");
     assert!(elapsed.0 < 2 * TIMEOUT.0, "after {elapsed}");
-    assert!(
-        bench
-            .peers
-            .successors
-            .iter()
-            .all(|(to, _)| [NodeId(2), NodeId(3)].contains(to))
-    );
+    assert!(bench.peers.successors.iter().all(|(to, _)| [NodeId(2), NodeId(3)].contains(to)));
 }

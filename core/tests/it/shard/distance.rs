@@ -22,11 +22,7 @@ fn cluster(round_trip_ms: u64) -> (Cluster, Vec<GroupId>) {
 
 fn transfer(cluster: &mut Cluster, log: GroupId, to: usize) {
     let (leader, group) = (cluster.leader(log), log.0);
-    let body = |request| Transfer {
-        request,
-        to: id(to).0,
-        group,
-    };
+    let body = |request| Transfer { request, to: id(to).0, group };
     cluster.nodes[leader].request(body, &[]);
     cluster.until("the transfer", |it| it.leader(log) == to);
 }

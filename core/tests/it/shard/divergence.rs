@@ -36,10 +36,7 @@ fn fill(bench: &mut Bench, from: u64, to: u64) {
 /// Asserts that the replica of `LOG` has stopped, and that the other log still works.
 fn assert_stopped(bench: &mut Bench, sequence: u64) {
     bench.turns(200);
-    assert_eq!(
-        bench.peers.beat_count, 1,
-        "the node should lead only the other log"
-    );
+    assert_eq!(bench.peers.beat_count, 1, "the node should lead only the other log");
     let request = bench.append(LOG, sequence, &record(RECORD_SIZE, 0));
     let reply = bench.reply(request);
     assert_eq!(reply.outcome, Outcome::NotCommitted.code());
@@ -50,19 +47,13 @@ fn assert_stopped(bench: &mut Bench, sequence: u64) {
         (ReadMode::Committed, FetchOutcome::NotLeader),
     ] {
         bench.read_mode = mode;
-        assert!(
-            bench.fetch(LOG, 0).is_empty(),
-            "a stopped replica served records"
-        );
+        assert!(bench.fetch(LOG, 0).is_empty(), "a stopped replica served records");
         assert_eq!(bench.fetch_outcome(), outcome);
     }
     assert!(!bench.fetch(OTHER, 0).is_empty());
     let (candidacies, granted) = (bench.peers.vote_requests, bench.peers.votes_granted);
     bench.turns(3 * TURNS_PER_SECOND);
-    assert_eq!(
-        bench.peers.vote_requests, candidacies,
-        "a stopped replica requested votes"
-    );
+    assert_eq!(bench.peers.vote_requests, candidacies, "a stopped replica requested votes");
     assert_eq!(bench.peers.votes_granted, granted);
 }
 
@@ -83,10 +74,7 @@ fn equal_replicas_exchange_checksums_periodically_without_alarms() {
     // Without new commits, exchanges become rare.
     bench.turns(10 * TURNS_PER_SECOND);
     let idle = bench.peers.checksum_count - count - busy;
-    assert!(
-        (1..=2).contains(&idle),
-        "{idle} exchanges in ten idle seconds"
-    );
+    assert!((1..=2).contains(&idle), "{idle} exchanges in ten idle seconds");
 }
 
 #[test]
@@ -99,16 +87,9 @@ fn a_diverged_peer_is_reported_with_its_first_differing_block() {
         bench.turns(TURNS_PER_SECOND);
         let alarm = format!("log log-1: block {first} differs from the one on node-3");
         assert_eq!(bench.alarms(), [alarm.as_str()]);
-        assert_eq!(
-            bench.notices.last(),
-            Some(&alarm),
-            "the alarm should also be logged"
-        );
+        assert_eq!(bench.notices.last(), Some(&alarm), "the alarm should also be logged");
         fill(&mut bench, 20, 22);
-        assert_eq!(
-            bench.peers.beat_count, 2,
-            "a member of the majority should keep leading"
-        );
+        assert_eq!(bench.peers.beat_count, 2, "a member of the majority should keep leading");
     }
 }
 
@@ -208,10 +189,7 @@ fn an_uncached_block_is_read_from_its_segment_for_comparison() {
     bench.turns(TURNS_PER_SECOND);
     let alarm = "log log-1: block 3 differs from the one on node-3";
     assert_eq!(bench.alarms(), [alarm]);
-    assert!(
-        bench.disk.segment_read_size > read_size,
-        "the segment was not read"
-    );
+    assert!(bench.disk.segment_read_size > read_size, "the segment was not read");
 }
 
 /// A peer that returns after an outage announces an old block of every log.
@@ -247,9 +225,6 @@ fn a_checksum_for_index_zero_or_an_unknown_log_does_not_stop_the_replica() {
     bench.inbox.push(checksum_report(THIRD, LOG, 0, 7));
     bench.inbox.push(checksum_report(THIRD, 99, 1, 7));
     bench.turns(5);
-    assert_eq!(
-        bench.alarms(),
-        ["received 1 frames with damaged blocks from peers"]
-    );
+    assert_eq!(bench.alarms(), ["received 1 frames with damaged blocks from peers"]);
     fill(&mut bench, 2, 4);
 }

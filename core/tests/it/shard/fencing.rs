@@ -95,13 +95,7 @@ fn no_trim_follows_a_higher_token_that_it_races_with() {
         cluster.fill(group, 0..3);
         let [mut old, mut new] = [1, 2].map(|id| Remote::new(id, LONG));
         old.trim(cluster.now, group, 2, 34);
-        new.submit(
-            cluster.now,
-            group,
-            0,
-            Records::NONE,
-            options(Operation::Fence, 35),
-        );
+        new.submit(cluster.now, group, 0, Records::NONE, options(Operation::Fence, 35));
         let (mut turn, mut fenced_start) = (0, None);
         cluster.until("both results", |cluster| {
             turn += 1;
@@ -136,10 +130,8 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
             let (kind, offset) = match *result {
                 Ok(offset) => ("committed", Some(offset)),
                 Err(AppendError::Unknown(receipt)) => {
-                    let (mut receipt, mut found) = (
-                        receipt.expect("the append has records"),
-                        Resolution::NotCommitted,
-                    );
+                    let (mut receipt, mut found) =
+                        (receipt.expect("the append has records"), Resolution::NotCommitted);
                     let end = call(&mut cluster, group, Records::NONE, receipt.end_epoch())
                         .expect("there is a leader");
                     while receipt.position() < end
@@ -160,17 +152,12 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
             *seen.entry(kind).or_default() += 1;
             if let Some(offset) = offset {
                 assert!(
-                    requests[request as usize]
-                        .conditions
-                        .if_end
-                        .is_none_or(|end| end == offset)
+                    requests[request as usize].conditions.if_end.is_none_or(|end| end == offset)
                 );
                 expected.extend([(offset, request), (offset + 1, request)]);
             }
         }
-        remotes
-            .iter_mut()
-            .for_each(|remote| remote.deliver_late(&mut cluster));
+        remotes.iter_mut().for_each(|remote| remote.deliver_late(&mut cluster));
         cluster.run(50);
         let mut stored = BTreeMap::new();
         loop {
@@ -182,10 +169,7 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
                 break;
             }
             stored.extend(records.iter().map(|it| {
-                (
-                    it.offset.0,
-                    u64::from_le_bytes(*it.bytes.first_chunk().expect("a request")),
-                )
+                (it.offset.0, u64::from_le_bytes(*it.bytes.first_chunk().expect("a request")))
             }));
         }
         assert_eq!(stored, expected, "seed {seed}");
@@ -209,9 +193,7 @@ fn run_writers(cluster: &mut Cluster, group: GroupId, remotes: &mut [Remote; 3])
         match cluster.below(400) {
             0 if step < 1_000 => {
                 cluster.restart(node);
-                remotes
-                    .iter_mut()
-                    .for_each(|remote| remote.disconnect(cluster.now));
+                remotes.iter_mut().for_each(|remote| remote.disconnect(cluster.now));
             }
             1 if step < 1_000 => {
                 cluster.retarget(group, &(0..4).filter(|it| *it != node).collect::<Vec<_>>())
@@ -221,16 +203,12 @@ fn run_writers(cluster: &mut Cluster, group: GroupId, remotes: &mut [Remote; 3])
             16..20 if step < 1_000 => remotes[writer].deliver_late(cluster),
             20..50 => remotes[writer].disconnect(cluster.now),
             choice @ 50..200 => {
-                let (request, mut options) = (
-                    requests.len() as u64,
-                    options(Operation::Append, tokens[writer]),
-                );
+                let (request, mut options) =
+                    (requests.len() as u64, options(Operation::Append, tokens[writer]));
                 if choice % 4 == 0 {
                     options.conditions.operation = Operation::Sequenced;
-                    options.sequencing = Sequencing {
-                        producer: 100 + request,
-                        ..Sequencing::default()
-                    };
+                    options.sequencing =
+                        Sequencing { producer: 100 + request, ..Sequencing::default() };
                 }
                 if choice % 5 == 0 {
                     options.conditions.if_end = remotes

@@ -36,12 +36,7 @@ fn walk(file: &[u8]) -> Walked {
     let footer = SegmentFooter::check(&file[end..]).expect("a footer");
     let block = |at: usize| (at as u64, header_of(&file[at..]));
     let found = positions(&file[..end]).into_iter().map(block).collect();
-    Walked {
-        header,
-        state,
-        blocks: found,
-        footer,
-    }
+    Walked { header, state, blocks: found, footer }
 }
 
 /// Reads to the log's end, and returns the offset reached.
@@ -68,18 +63,12 @@ fn a_footer_matches_the_blocks_of_its_segment() {
         assert_eq!(footer.last_index, last.index);
         assert_eq!((footer.last_term, footer.last_sum), (last.term, last.sum));
         assert_eq!(footer.next_offset, last.next_offset());
-        let sums: Vec<u8> = walked
-            .blocks
-            .iter()
-            .flat_map(|(_, block)| block.sum.to_le_bytes())
-            .collect();
+        let sums: Vec<u8> =
+            walked.blocks.iter().flat_map(|(_, block)| block.sum.to_le_bytes()).collect();
         assert_eq!(footer.blocks_sum, crc32c(&sums));
         assert!(footer.points.len() as u64 > footer.data_size / SEGMENT_POINT_DISTANCE / 3);
         for point in &footer.points {
-            let at = walked
-                .blocks
-                .iter()
-                .position(|(at, _)| *at == point.position);
+            let at = walked.blocks.iter().position(|(at, _)| *at == point.position);
             let at = at.expect("a block starts there");
             assert_eq!(point.index, walked.blocks[at].1.index);
             assert_eq!(point.first_offset, walked.blocks[at].1.first_offset);
@@ -88,17 +77,11 @@ fn a_footer_matches_the_blocks_of_its_segment() {
         // The head describes the log up to the previous segment's last block.
         assert_eq!(walked.state.voters.len(), 3);
         match &before {
-            None => assert_eq!(
-                (header.first_index, header.previous_term),
-                (Index(1), Term(0))
-            ),
+            None => assert_eq!((header.first_index, header.previous_term), (Index(1), Term(0))),
             Some(before) => {
                 let last = before.blocks.last().expect("blocks").1;
                 assert_eq!(header.first_index, last.index.next());
-                assert_eq!(
-                    (header.previous_term, header.previous_sum),
-                    (last.term, last.sum)
-                );
+                assert_eq!((header.previous_term, header.previous_sum), (last.term, last.sum));
                 assert_eq!(header.previous_size, before.footer.data_size);
             }
         }
@@ -177,10 +160,7 @@ fn a_crash_after_writing_a_footer_loses_nothing() {
 #[test]
 fn a_refused_footer_leaves_the_journal_its_buffers() {
     let shape = Shape {
-        ring: Ring {
-            file_count: 12,
-            ..Shape::SMALL.ring
-        },
+        ring: Ring { file_count: 12, ..Shape::SMALL.ring },
         segment_write_size: 64 << 10,
         ..Shape::SMALL
     };
@@ -201,8 +181,5 @@ fn a_refused_footer_leaves_the_journal_its_buffers() {
     bench.turns(1_000);
     assert!(bench.segments(LOG).len() > count);
     assert_eq!(bench.end_offset(LOG), end + 10);
-    assert_eq!(
-        bench.fetch(LOG, end + 9),
-        record(RECORD_SIZE, end as u8 + 9)
-    );
+    assert_eq!(bench.fetch(LOG, end + 9), record(RECORD_SIZE, end as u8 + 9));
 }

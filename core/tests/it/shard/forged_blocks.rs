@@ -71,11 +71,7 @@ impl Fixture {
         }
         bench.restart();
         let intact = bench.segment(LOG, 0).clone();
-        Self {
-            bench,
-            records,
-            intact,
-        }
+        Self { bench, records, intact }
     }
 
     /// The position of block `index` in segment 0.
@@ -149,11 +145,7 @@ fn a_record_that_looks_like_a_later_block_is_not_accepted() {
                 fixture.bench.turns(2_000);
             }
             if outcome == BlockOutcome::Absent {
-                assert_eq!(
-                    fixture.refused_count(),
-                    1,
-                    "only the corrupt block is refused"
-                );
+                assert_eq!(fixture.refused_count(), 1, "only the corrupt block is refused");
                 assert_eq!(fixture.bench.alarms().len(), 1);
                 fixture.bench.peers.block_outcome = None;
                 fixture.bench.start_scrub();
@@ -206,11 +198,7 @@ fn a_record_that_looks_like_the_last_block_is_not_accepted() {
 
 /// A node that accepts blocks of the production size.
 fn large() -> Bench {
-    let ring = Ring {
-        file_size: 16 << 20,
-        run_size: 5 << 18,
-        ..SHAPE.ring
-    };
+    let ring = Ring { file_size: 16 << 20, run_size: 5 << 18, ..SHAPE.ring };
     Bench::with_logs(
         2,
         Shape {
@@ -237,10 +225,9 @@ fn a_megabyte_of_forged_blocks_neither_crashes_nor_stalls_a_shard() {
         let copies = [&claimed[..BLOCK_HEADER_SIZE + APPEND_HEADER_SIZE]; 700];
         record_with(&copies.concat(), size)
     };
-    for (name, special) in [
-        ("no-ops", &no_ops as &(dyn Fn(u32) -> Vec<u8> + Sync)),
-        ("headers", &headers),
-    ] {
+    for (name, special) in
+        [("no-ops", &no_ops as &(dyn Fn(u32) -> Vec<u8> + Sync)), ("headers", &headers)]
+    {
         let run = || {
             let mut fixture = Fixture::new(large(), 6, special);
             fixture.corrupt(6);

@@ -64,12 +64,8 @@ fn cut_in_fourth() -> (Bench, Fragment) {
     send_cut(&mut bench, BULK, &frame(2, 4, 0), &payload, size);
     bench.connect(BULK, 2, Lane::Bulk);
     turns(&mut bench, 1);
-    let fragment = Fragment {
-        index: 4,
-        group: LOG,
-        size: 5_000,
-        sum: bench.sent_header(LOG, 4).sum,
-    };
+    let fragment =
+        Fragment { index: 4, group: LOG, size: 5_000, sum: bench.sent_header(LOG, 4).sum };
     (bench, fragment)
 }
 
@@ -159,23 +155,14 @@ fn a_continuation_that_does_not_fit_the_fragment_is_dropped() {
     let block = bench.sent(LOG, 4);
     // The continuation starts after the end of the fragment.
     send_rest(&mut bench, fragment.size + 16, &block);
-    assert_eq!(
-        (bench.acked(LOG), &bench.peers.reported_fragments[..]),
-        (3, &[fragment][..])
-    );
+    assert_eq!((bench.acked(LOG), &bench.peers.reported_fragments[..]), (3, &[fragment][..]));
     // The continuation belongs to another block.
     let other = bench.sent(LOG, 5);
     send_rest(&mut bench, fragment.size, &other);
-    assert_eq!(
-        (bench.acked(LOG), bench.peers.reported_fragments.len()),
-        (3, 0)
-    );
+    assert_eq!((bench.acked(LOG), bench.peers.reported_fragments.len()), (3, 0));
     send_rest(&mut bench, 0, &block);
     assert_eq!(bench.acked(LOG), 4);
-    assert!(
-        bench.alarms().is_empty(),
-        "a mismatch should not raise an alarm"
-    );
+    assert!(bench.alarms().is_empty(), "a mismatch should not raise an alarm");
 }
 
 #[test]
@@ -186,10 +173,7 @@ fn a_corrupt_block_in_a_partial_frame_is_not_kept_as_a_fragment() {
     let size = payload.len() / 2;
     send_cut(&mut bench, BULK, &frame(2, 4, 0), &payload, size);
     turns(&mut bench, 1);
-    assert_eq!(
-        (bench.acked(LOG), &bench.peers.reported_fragments[..]),
-        (1, &[][..])
-    );
+    assert_eq!((bench.acked(LOG), &bench.peers.reported_fragments[..]), (1, &[][..]));
 }
 
 #[test]
@@ -206,11 +190,7 @@ fn catch_up_from_a_follower_resumes_at_the_fragment() {
     assert_eq!((node, again.first, reported), (NodeId(3), 2, (7_000, sum)));
     assert_ne!(again.number, request.number);
     bench.connect(THIRD_BULK, 3, Lane::Bulk);
-    let body = BlockReply {
-        number: again.number,
-        skip: 7_000,
-        ..body
-    };
+    let body = BlockReply { number: again.number, skip: 7_000, ..body };
     bench.send(THIRD_BULK, &body, &payload[7_000..]);
     bench.turns(3);
     assert_eq!(bench.acked(LOG), 3);
@@ -227,12 +207,7 @@ fn leader_with_fragment(size: u32, sum: impl Fn(u32) -> u32) -> Bench {
     let mut bench = Bench::new();
     bench.fill(LOG, 0..COUNT, 40_000);
     let sum = sum(bench.sent_header(LOG, 2).sum);
-    bench.peers.fragments = vec![Fragment {
-        index: 2,
-        group: LOG,
-        size,
-        sum,
-    }];
+    bench.peers.fragments = vec![Fragment { index: 2, group: LOG, size, sum }];
     bench.peers.matched.insert((NodeId(2), LOG), 1);
     bench.restart();
     bench
@@ -241,16 +216,12 @@ fn leader_with_fragment(size: u32, sum: impl Fn(u32) -> u32) -> Bench {
 #[test]
 fn a_leader_skips_the_fragment_that_a_follower_has() {
     let bench = leader_with_fragment(9_008, |sum| sum);
-    assert_eq!(
-        bench.peers.skipped_size, 9_008,
-        "the fragment is skipped once"
-    );
+    assert_eq!(bench.peers.skipped_size, 9_008, "the fragment is skipped once");
     assert_eq!(bench.matched(LOG), COUNT + 2);
     // If the fragment is of another block, or longer than the block, everything is sent.
-    for bench in [
-        leader_with_fragment(9_008, |sum| sum ^ 1),
-        leader_with_fragment(50_000, |sum| sum),
-    ] {
+    for bench in
+        [leader_with_fragment(9_008, |sum| sum ^ 1), leader_with_fragment(50_000, |sum| sum)]
+    {
         assert_eq!(bench.peers.skipped_size, 0);
         assert_eq!(bench.matched(LOG), COUNT + 2);
     }

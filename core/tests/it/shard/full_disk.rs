@@ -43,11 +43,7 @@ impl Run {
         let nodes: Vec<usize> = (0..node_count).collect();
         let logs = [CATALOG, cluster.create(&nodes), cluster.create(&nodes)];
         let record_size = 8 * (1_500 + cluster.below(4_000));
-        Self {
-            cluster,
-            logs: logs.map(|group| (group, 0..0)),
-            record_size,
-        }
+        Self { cluster, logs: logs.map(|group| (group, 0..0)), record_size }
     }
 
     /// Retries an append for `wait_max` turns. The error is the last refusal's reason, or 0.
@@ -92,9 +88,7 @@ impl Run {
     }
 
     fn leaders(&mut self) -> [usize; 3] {
-        self.logs
-            .clone()
-            .map(|(group, _)| self.cluster.leader(group))
+        self.logs.clone().map(|(group, _)| self.cluster.leader(group))
     }
 
     /// Watches the leaders for longer than the balancer waits between transfers.
@@ -169,9 +163,7 @@ fn play(seed: u64) {
     let group = run.logs[1].0;
     let first_segment =
         |cluster: &Cluster, node: usize| cluster.nodes[node].disk.segments(group).first().copied();
-    let before: Vec<_> = (0..node_count)
-        .map(|node| first_segment(&run.cluster, node))
-        .collect();
+    let before: Vec<_> = (0..node_count).map(|node| first_segment(&run.cluster, node)).collect();
     run.trim(1, 20);
     run.cluster.until("the trim to free space", |it| {
         (0..node_count).all(|node| first_segment(it, node) != before[node])
@@ -179,11 +171,7 @@ fn play(seed: u64) {
 
     while [1, 2].map(|log| run.append(log, WAIT_MAX).is_ok()) != [false; 2] {}
     let disk_full = NotCommittedReason::DiskFull.code();
-    assert_eq!(
-        run.append(1, 100),
-        Err(disk_full),
-        "the refusal names the cause"
-    );
+    assert_eq!(run.append(1, 100), Err(disk_full), "the refusal names the cause");
     run.assert_leaders_stay();
     for node in 0..node_count {
         if run.cluster.below(2) == 0 {
@@ -210,9 +198,8 @@ fn play(seed: u64) {
 #[test]
 fn full_disks_stop_neither_the_catalog_nor_trims_and_deletions() {
     let count = std::env::var("FULL_DISK_SEEDS").map_or(6, |it| it.parse().expect("a number"));
-    let failed: Vec<u64> = (0..count)
-        .filter(|seed| catch_unwind(|| play(*seed)).is_err())
-        .collect();
+    let failed: Vec<u64> =
+        (0..count).filter(|seed| catch_unwind(|| play(*seed)).is_err()).collect();
     assert_eq!(failed, [0; 0], "these seeds failed");
 }
 
@@ -245,10 +232,7 @@ fn retention_by_size_frees_a_journal_when_no_segment_can_be_written() {
     run.fill_disk(0);
     while run.append(1, 100).is_ok() {}
     run.cluster.alter(group, |log, _| {
-        log.retention = Some(Retention {
-            bytes: Some(KEPT_SIZE as u64),
-            seconds: None,
-        })
+        log.retention = Some(Retention { bytes: Some(KEPT_SIZE as u64), seconds: None })
     });
     // Several rounds of retention, of which only the first may trim.
     run.cluster.run(5_000);

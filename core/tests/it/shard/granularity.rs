@@ -18,10 +18,7 @@ fn first_offset(cluster: &mut Cluster, group: GroupId) -> u64 {
 
 #[test]
 fn a_log_keeps_its_size_limit_and_about_one_granule_more() {
-    let shape = Shape {
-        segment_size_max: 4 << 20,
-        ..Shape::SMALL
-    };
+    let shape = Shape { segment_size_max: 4 << 20, ..Shape::SMALL };
     for seed in 0..8 {
         let mut cluster = Cluster::seeded(3, shape, seed);
         let group = cluster.create(&[0, 1, 2]);
@@ -29,14 +26,8 @@ fn a_log_keeps_its_size_limit_and_about_one_granule_more() {
         let limit = (10_000 << (seed % 5)) + cluster.below(10_000) as u64;
         let granule = (16 << 10) + cluster.below(16 << 10) as u64;
         cluster.alter(group, |log, _| {
-            log.retention = Some(Retention {
-                bytes: Some(limit),
-                seconds: None,
-            });
-            log.granularity = Granularity {
-                bytes: Some(granule),
-                millis: None,
-            };
+            log.retention = Some(Retention { bytes: Some(limit), seconds: None });
+            log.granularity = Granularity { bytes: Some(granule), millis: None };
         });
         let mut end = 0;
         for _ in 0..4 {
@@ -56,18 +47,12 @@ fn a_log_keeps_its_size_limit_and_about_one_granule_more() {
                 (end - first) * RECORD_SIZE <= size_max
             });
             let size = (end - first) * STORED_SIZE_MAX;
-            assert!(
-                first == 0 || size >= limit,
-                "seed {seed}: {size} of {limit}"
-            );
+            assert!(first == 0 || size >= limit, "seed {seed}: {size} of {limit}");
         }
         // Later trims do not push out further records.
         cluster.run(2_100);
         let first = first_offset(&mut cluster, group);
-        assert!(
-            first == 0 || (end - first) * STORED_SIZE_MAX >= limit,
-            "seed {seed}"
-        );
+        assert!(first == 0 || (end - first) * STORED_SIZE_MAX >= limit, "seed {seed}");
         for node in 0..3 {
             cluster.assert_holds(node, group, first..end);
         }
@@ -82,14 +67,8 @@ fn records_expire_within_a_granule_of_their_age_in_an_idle_log() {
     let mut cluster = Cluster::new(1);
     let group = cluster.create(&[0]);
     cluster.alter(group, |log, _| {
-        log.retention = Some(Retention {
-            bytes: None,
-            seconds: Some(AGE),
-        });
-        log.granularity = Granularity {
-            bytes: None,
-            millis: Some(1_000),
-        };
+        log.retention = Some(Retention { bytes: None, seconds: Some(AGE) });
+        log.granularity = Granularity { bytes: None, millis: Some(1_000) };
     });
     cluster.leader(group);
     let start = cluster.now;

@@ -75,10 +75,7 @@ fn only_the_faulty_node_is_unfit_and_a_safe_stop_leaves_a_log_that_commits() {
         for stopped in 0..3 {
             let (mut cluster, health) = broken(3, fault);
             let catalog = Catalog::founding((*cluster.topology).clone());
-            let duties = duties
-                .split(' ')
-                .chain(["lead_tiered"])
-                .filter(|_| stopped == 2);
+            let duties = duties.split(' ').chain(["lead_tiered"]).filter(|_| stopped == 2);
             let unfit = duties.map(|it| (it.into(), reason.into())).collect();
             assert_eq!(catalog.unfitness(id(stopped), &health), unfit, "{fault}");
             let answer = catalog.check_stop(&[id(stopped).to_string()], health);
@@ -122,9 +119,8 @@ fn a_leader_that_stops_is_drained_or_loses_its_replica_hands_over_to_a_fit_node(
             match command {
                 "stop" => cluster.nodes[3].call(|it, now, out| it.step(now, Input::Stop, out)),
                 "drain" => drain(&mut cluster, 3),
-                _ => cluster.alter(LOG, |it, epoch| {
-                    (it.voters, it.epoch) = (ids(&[0, 1, 2, 4]), epoch)
-                }),
+                _ => cluster
+                    .alter(LOG, |it, epoch| (it.voters, it.epoch) = (ids(&[0, 1, 2, 4]), epoch)),
             }
             cluster.until("a successor", |it| it.leader(LOG) != 3);
             let next = cluster.leader(LOG);

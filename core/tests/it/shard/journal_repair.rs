@@ -22,18 +22,10 @@ fn a_corrupt_journal_block_is_fetched_from_a_peer() {
     for hit in 0..COUNT {
         let mut bench = cold();
         assert_eq!(corrupt(&mut bench, hit), 1);
-        assert_eq!(
-            read_on(&mut bench, 0),
-            hit,
-            "the read should stop at the corrupt block"
-        );
+        assert_eq!(read_on(&mut bench, 0), hit, "the read should stop at the corrupt block");
         assert_eq!(bench.fetch_outcome(), FetchOutcome::Damaged);
         bench.turns(10);
-        assert_eq!(
-            bench.peers.block_requests.len(),
-            1,
-            "the block should be requested once"
-        );
+        assert_eq!(bench.peers.block_requests.len(), 1, "the block should be requested once");
         let text = format!("log log-1: blocks {} to ", hit + 2);
         assert!(bench.notices[0].starts_with(&text), "{:?}", bench.notices);
         assert_eq!(bench.notices.len(), 1);
@@ -85,10 +77,7 @@ fn a_block_that_no_peer_serves_is_refused_until_one_does() {
 #[test]
 fn the_journal_wraps_past_a_lost_block_of_its_only_busy_log() {
     // No other log advances the ring, and this log's backlog limit is far below the ring's size.
-    let mut bench = Bench::with_ring(Ring {
-        file_count: 5,
-        ..RING
-    });
+    let mut bench = Bench::with_ring(Ring { file_count: 5, ..RING });
     for at in 0..COUNT {
         assert!(bench.commits(LOG, at, &record_at(at)));
     }

@@ -30,12 +30,7 @@ struct Log {
 impl Log {
     fn of(bench: &Bench, group: u32) -> Self {
         let base = bench.sent_header(group, bench.last_sent(group));
-        Self {
-            group,
-            base,
-            last: base,
-            blocks: Vec::new(),
-        }
+        Self { group, base, last: base, blocks: Vec::new() }
     }
 
     fn append(&mut self) {
@@ -114,8 +109,5 @@ fn a_log_that_was_refused_journal_space_gets_priority() {
     for _ in 0..600 {
         turn(&mut bench, &mut busy, &quiet);
     }
-    assert!(
-        busy.acked(&bench).0 > before.0 + 100,
-        "the busy log is starved"
-    );
+    assert!(busy.acked(&bench).0 > before.0 + 100, "the busy log is starved");
 }

@@ -48,12 +48,7 @@ impl Log {
         cluster.publish(|topology| topology.level = Level::V3);
         let group = cluster.create(&[0, 1, 2]);
         cluster.alter(group, |log, _| log.record_size_max = Some(SIZE_MAX as u64));
-        Self {
-            cluster,
-            group,
-            reader: Remote::new(99, LONG),
-            token: 0,
-        }
+        Self { cluster, group, reader: Remote::new(99, LONG), token: 0 }
     }
 
     fn append(&mut self, id: u64, size: usize) -> Result<u64, AppendError> {
@@ -135,15 +130,12 @@ impl Log {
 #[test]
 fn a_record_above_the_logs_limit_is_refused_before_any_fragment_is_stored() {
     let mut log = Log::new(1);
-    let too_large = Err(AppendError::NotCommitted(
-        NotCommittedReason::RecordTooLarge,
-    ));
+    let too_large = Err(AppendError::NotCommitted(NotCommittedReason::RecordTooLarge));
     assert_eq!(log.append(0, SIZE_MAX + 1), too_large);
     let leader = log.cluster.leader(log.group);
     assert_eq!(log.cluster.nodes[leader].observe().counters.fragments, 0);
     assert_eq!(log.append(1, SIZE_MAX), Ok(0));
-    log.cluster
-        .alter(log.group, |log, _| log.record_size_max = None);
+    log.cluster.alter(log.group, |log, _| log.record_size_max = None);
     log.cluster.settle();
     assert_eq!(log.append(2, SIZE_MAX), too_large);
     assert_eq!(log.read(0), Ok([(0, (1, SIZE_MAX))].into()));
@@ -172,9 +164,7 @@ fn the_first_record_after_a_trim_survives_restarts_repairs_and_moves() {
         log.cluster.run(200);
         // The rebuilt segment starts at the first block that the log needs.
         let first = log.cluster.nodes[node].disk.segments(log.group)[0];
-        let file = log.cluster.nodes[node]
-            .disk
-            .file_mut(File::Segment(log.group, first));
+        let file = log.cluster.nodes[node].disk.file_mut(File::Segment(log.group, first));
         // Both copies of its head, and its first blocks.
         file[..20_000].fill(0xAA);
         let rebuild_count = log.cluster.nodes[node].disk.rebuild_count;
@@ -223,12 +213,8 @@ fn the_fragments_of_a_trimmed_record_cannot_be_fetched() {
     for (start, expected) in [(1, [true, false]), (2, [true, true])] {
         log.cluster.trim(log.group, start);
         log.cluster.run(200);
-        let is_trimmed = |it| {
-            matches!(
-                log.fetch(it, Isolation::Fragment),
-                Err(AskError::Trimmed { .. })
-            )
-        };
+        let is_trimmed =
+            |it| matches!(log.fetch(it, Isolation::Fragment), Err(AskError::Trimmed { .. }));
         assert_eq!(indexes.map(is_trimmed), expected);
     }
 }
@@ -240,12 +226,8 @@ fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly(
         assert_eq!(log.append(id, 100), Ok(id));
         log.cluster.run(500);
     }
-    let retention = Retention {
-        bytes: None,
-        seconds: Some(8),
-    };
-    log.cluster
-        .alter(log.group, |log, _| log.retention = Some(retention));
+    let retention = Retention { bytes: None, seconds: Some(8) };
+    log.cluster.alter(log.group, |log, _| log.retention = Some(retention));
     for id in 20..36 {
         assert_eq!(log.append(id, 100), Ok(id));
         log.cluster.run(500);
@@ -254,13 +236,7 @@ fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly(
     let (mut slow, start) = (Remote::new(1, LONG), log.start());
     let leader = log.cluster.leader(log.group);
     for (id, turn_count) in [(36, 400), (37, 10)] {
-        slow.submit(
-            log.cluster.now,
-            log.group,
-            id,
-            records(id, SIZE_MAX),
-            Options::default(),
-        );
+        slow.submit(log.cluster.now, log.group, id, records(id, SIZE_MAX), Options::default());
         for turn in 0..turn_count {
             slow.turn(&mut log.cluster);
             log.cluster.run(if turn < 30 { 130 } else { 1 });
@@ -317,11 +293,8 @@ fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
                     let mut options = Options::default();
                     if at == 2 {
                         options.conditions.operation = Operation::Sequenced;
-                        options.sequencing = Sequencing {
-                            producer: 7,
-                            epoch: 0,
-                            sequence: counts[at] as u64,
-                        };
+                        options.sequencing =
+                            Sequencing { producer: 7, epoch: 0, sequence: counts[at] as u64 };
                     }
                     writers[at].submit(cluster.now, group, id, records(id, size), options);
                     sent.push((at, size));
@@ -332,9 +305,7 @@ fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
             writers.iter_mut().for_each(|it| it.turn(cluster));
             cluster.run(1);
         }
-        writers
-            .iter_mut()
-            .for_each(|it| it.deliver_late(&mut log.cluster));
+        writers.iter_mut().for_each(|it| it.deliver_late(&mut log.cluster));
         log.cluster.run(500);
         log.move_to(&[seed as usize % 4]);
         let start = log.start();
@@ -362,8 +333,5 @@ fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
             }
         }
     }
-    assert!(
-        large_count > 30 && unknown_count > 0,
-        "{large_count} {unknown_count}"
-    );
+    assert!(large_count > 30 && unknown_count > 0, "{large_count} {unknown_count}");
 }

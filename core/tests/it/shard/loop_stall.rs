@@ -34,9 +34,5 @@ fn grants(has_heartbeat: bool) -> u64 {
 #[test]
 fn a_stalled_follower_does_not_vote_against_a_live_leader() {
     assert_eq!(grants(false), 1, "the leader is gone");
-    assert_eq!(
-        grants(true),
-        0,
-        "the leader's heartbeat was waiting behind the request"
-    );
+    assert_eq!(grants(true), 0, "the leader's heartbeat was waiting behind the request");
 }

@@ -47,10 +47,7 @@ fn a_deleted_log_refuses_pending_requests_and_leaves_nothing() {
     cluster.send_fetch(leader, group, 0, 0);
     cluster.send_append(leader, group, (2, 0), b"late");
     cluster.delete(group);
-    assert_eq!(
-        cluster.append_reply().reason,
-        NotCommittedReason::UnknownLog.code()
-    );
+    assert_eq!(cluster.append_reply().reason, NotCommittedReason::UnknownLog.code());
     assert!(has_files(&cluster, stopped, group));
     cluster.restart(stopped);
     cluster.settle();
@@ -71,17 +68,11 @@ fn a_node_without_a_replica_redirects() {
     cluster.send_fetch(0, group, 1, u32::MAX);
     cluster.retarget(group, &[1]);
     let (reply, _) = cluster.fetch_reply();
-    assert_eq!(
-        (reply.outcome, reply.leader),
-        (FetchOutcome::NotLeader.code(), id(1).0)
-    );
+    assert_eq!((reply.outcome, reply.leader), (FetchOutcome::NotLeader.code(), id(1).0));
     for (group, leader) in [(group, id(1).0), (GroupId(9), 0)] {
         cluster.send_append(0, group, (2, 0), b"x");
         let reply = cluster.append_reply();
-        assert_eq!(
-            (reply.reason, reply.leader),
-            (NotCommittedReason::NotLeader.code(), leader)
-        );
+        assert_eq!((reply.reason, reply.leader), (NotCommittedReason::NotLeader.code(), leader));
     }
 }
 
@@ -139,9 +130,7 @@ fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage()
     cluster.crash(0);
     corrupt(&mut cluster, 0, 2);
     cluster.restart(0);
-    cluster.until("recovery", |it| {
-        it.replica(0, group).is_some_and(|it| it.is_healthy)
-    });
+    cluster.until("recovery", |it| it.replica(0, group).is_some_and(|it| it.is_healthy));
     cluster.crash(1);
     cluster.fill(group, 5..8);
     cluster.assert_holds(0, group, 0..8);
@@ -181,12 +170,8 @@ fn retention_comes_from_the_topology() {
     let mut cluster = Cluster::new(1);
     let group = cluster.create(&[0]);
     cluster.fill(group, 0..5);
-    cluster.alter(group, |log, _| {
-        log.retention = Some(Retention {
-            bytes: None,
-            seconds: Some(1),
-        })
-    });
+    cluster
+        .alter(group, |log, _| log.retention = Some(Retention { bytes: None, seconds: Some(1) }));
     cluster.run(3_100);
     cluster.send_fetch(0, group, 0, 0);
     assert_eq!(cluster.fetch_reply().0.first_offset, 5);

@@ -22,12 +22,7 @@ impl Move {
         let mut cluster = Cluster::new(node_count);
         cluster.nodes.iter_mut().for_each(|it| it.delay(|_| false));
         let group = cluster.create(&Vec::from_iter(0..node_count - 1));
-        let mut it = Self {
-            cluster,
-            group,
-            sequence: 0,
-            is_appending: false,
-        };
+        let mut it = Self { cluster, group, sequence: 0, is_appending: false };
         it.cluster.settle();
         while it.is_appending || it.sequence < (log_size / RECORD_SIZE) as u64 {
             let is_full =
@@ -53,8 +48,7 @@ impl Move {
     }
 
     fn limit(&mut self, bytes_per_second: u64) {
-        self.cluster
-            .publish(|it| it.move_rate_limit = Some(bytes_per_second));
+        self.cluster.publish(|it| it.move_rate_limit = Some(bytes_per_second));
     }
 
     /// Adds a replica under appends of `size` bytes. Returns the milliseconds taken, and the bytes appended
@@ -64,10 +58,8 @@ impl Move {
         self.cluster.retarget(self.group, &nodes);
         let (start, first) = (self.cluster.now, self.sequence);
         loop {
-            let (log, span) = (
-                &self.cluster.topology.logs[&self.group],
-                self.cluster.now.since(start),
-            );
+            let (log, span) =
+                (&self.cluster.topology.logs[&self.group], self.cluster.now.since(start));
             if log.voters == ids(&nodes) && log.epoch == log.settled.epoch {
                 let millis = span.0 / 1_000_000;
                 return (millis, (self.sequence - first) * size as u64 / millis);

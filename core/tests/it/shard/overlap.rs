@@ -24,11 +24,7 @@ fn while_stuck(shape: Shape) -> (usize, u64) {
     let seen = (bench.pending.len(), bench.last_sent(LOG) - before);
     bench.stall_journal(false);
     bench.turns(100);
-    assert!(
-        requests
-            .iter()
-            .all(|request| bench.client.appends.contains_key(request))
-    );
+    assert!(requests.iter().all(|request| bench.client.appends.contains_key(request)));
     assert_eq!(bench.last_sent(LOG) - before, 3, "a block was not sent");
     seen
 }
@@ -41,18 +37,12 @@ fn blocks_are_sent_while_two_journal_writes_are_pending() {
 #[test]
 fn journal_writes_can_be_limited_to_one() {
     let journal_writes_max = 1;
-    let shape = Shape {
-        journal_writes_max,
-        ..SHAPE
-    };
+    let shape = Shape { journal_writes_max, ..SHAPE };
     assert_eq!(while_stuck(shape), (1, 3));
 }
 
 #[test]
 fn sending_can_wait_for_the_leaders_disk() {
-    let shape = Shape {
-        sends_early: false,
-        ..SHAPE
-    };
+    let shape = Shape { sends_early: false, ..SHAPE };
     assert_eq!(while_stuck(shape), (2, 0));
 }

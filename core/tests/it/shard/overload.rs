@@ -15,11 +15,7 @@ use crate::support::{Cluster, DiskSpeed};
 
 /// A sixteenth of a node's sizes.
 const SHAPE: Shape = Shape {
-    ring: Ring {
-        file_size: 4 << 20,
-        file_count: 4,
-        run_size: 128 << 10,
-    },
+    ring: Ring { file_size: 4 << 20, file_count: 4, run_size: 128 << 10 },
     arena_size: 512 << 10,
     arena_count: 16,
     segment_write_size: 128 << 10,
@@ -112,22 +108,13 @@ impl Load {
 
     /// The milliseconds in which a node has slowed its producers.
     fn slowed(&mut self, node: usize, cause: Cause) -> u64 {
-        self.cluster.nodes[node]
-            .observe()
-            .backpressure
-            .of(cause)
-            .1
-            .0
-            / 1_000_000
+        self.cluster.nodes[node].observe().backpressure.of(cause).1.0 / 1_000_000
     }
 }
 
 fn assert_steady(rates: &[usize], speed: usize) {
     let mean = rates.iter().sum::<usize>() / rates.len();
-    assert!(
-        mean > speed * 2 / 3 && rates.iter().all(|it| *it > speed / 4),
-        "{rates:?}"
-    );
+    assert!(mean > speed * 2 / 3 && rates.iter().all(|it| *it > speed / 4), "{rates:?}");
 }
 
 #[test]
@@ -137,10 +124,7 @@ fn busy_logs_follow_the_segment_writes_and_a_quiet_one_does_not_wait() {
     let before = [0, 1].map(|at| it.producers[at].sequence);
     assert_steady(&it.run(3), SLOW);
     let [quiet, busy] = [0, 1].map(|at| 3_000 / (it.producers[at].sequence - before[at]));
-    assert!(
-        4 * (quiet - u64::from(QUIET_INTERVAL)) < busy,
-        "{quiet} and {busy} ms per append"
-    );
+    assert!(4 * (quiet - u64::from(QUIET_INTERVAL)) < busy, "{quiet} and {busy} ms per append");
     for node in 0..3 {
         assert!(it.cluster.nodes[node].disk.journal_read_count < 100);
         assert_eq!(it.slowed(node, Cause::JournalFull), 0);
@@ -164,11 +148,7 @@ fn a_slow_minority_hands_its_logs_over_and_slows_nobody() {
     let mut it = Load::new([FAST, FAST, SLOW / 4], None);
     it.run(3);
     assert_steady(&it.run(1), 4 * SLOW);
-    assert!(
-        it.producers
-            .iter()
-            .all(|it| it.node != 2 && it.longest_wait < 100)
-    );
+    assert!(it.producers.iter().all(|it| it.node != 2 && it.longest_wait < 100));
 }
 
 #[test]
@@ -196,12 +176,9 @@ fn after_a_restart_the_journal_is_read_in_chunks() {
         "{read_count} reads of {block_count} blocks"
     );
     assert!(!rates.contains(&0), "{rates:?}");
-    let Producer {
-        group, sequence, ..
-    } = it.producers[1];
-    (it.cluster).assert_serves(1, GroupId(group), 0..sequence, |at, value| {
-        value == [at as u8; 400]
-    });
+    let Producer { group, sequence, .. } = it.producers[1];
+    (it.cluster)
+        .assert_serves(1, GroupId(group), 0..sequence, |at, value| value == [at as u8; 400]);
 }
 
 #[test]
@@ -210,11 +187,7 @@ fn a_quiet_log_goes_on_when_the_majority_comes_to_need_a_lagging_follower() {
     it.run(2);
     it.cluster.crash(1);
     it.run(1);
-    assert!(
-        it.producers[0].longest_wait < 300,
-        "{} ms",
-        it.producers[0].longest_wait
-    );
+    assert!(it.producers[0].longest_wait < 300, "{} ms", it.producers[0].longest_wait);
 }
 
 #[test]
@@ -223,9 +196,7 @@ fn delayed_appends_are_acknowledged_when_their_log_is_deleted() {
     it.run(1);
     let before = it.cluster.nodes[0].observe().counters;
     assert!(before.appended_records > before.appends_committed + 30);
-    it.producers
-        .iter()
-        .for_each(|log| it.cluster.delete(GroupId(log.group)));
+    it.producers.iter().for_each(|log| it.cluster.delete(GroupId(log.group)));
     it.cluster.run(500);
     let after = it.cluster.nodes[0].observe().counters;
     assert!(after.appends_committed > before.appends_committed + 30);
@@ -237,8 +208,7 @@ fn the_fragments_of_large_records_are_slowed_too() {
     let groups = Vec::from_iter(it.producers.drain(..).take(20).map(|it| GroupId(it.group)));
     it.cluster.publish(|topology| topology.level = Level::V3);
     for group in &groups {
-        it.cluster
-            .alter(*group, |log, _| log.record_size_max = Some(4 << 20));
+        it.cluster.alter(*group, |log, _| log.record_size_max = Some(4 << 20));
     }
     it.cluster.run(100);
     let mut remote = Remote::new(100, Nanos::from_millis(20_000));
@@ -255,11 +225,7 @@ fn the_fragments_of_large_records_are_slowed_too() {
         remote.turn(cluster);
         remote.results.len() == groups.len()
     });
-    assert!(
-        remote.results.values().all(|it| *it == Ok(0)),
-        "{:?}",
-        remote.results
-    );
+    assert!(remote.results.values().all(|it| *it == Ok(0)), "{:?}", remote.results);
     assert!(it.slowed(0, Cause::OwnSegments) + it.slowed(0, Cause::FollowerSegments) > 1_000);
     assert_eq!(it.slowed(0, Cause::JournalFull), 0);
 }

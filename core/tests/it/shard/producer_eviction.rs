@@ -68,15 +68,9 @@ fn a_refused_producer_is_readmitted_with_the_offset_from_the_refusal() {
     }
     let end = bench.end_offset(1);
     let reply = first_append(&mut bench, 10_000, refusal.offset);
-    assert_eq!(
-        (reply.outcome, reply.offset),
-        (Outcome::Committed.code(), end)
-    );
+    assert_eq!((reply.outcome, reply.offset), (Outcome::Committed.code(), end));
     // Repeating the append is an ordinary retry, because the producer is in the table again.
     let reply = first_append(&mut bench, 10_000, refusal.offset);
-    assert_eq!(
-        (reply.outcome, reply.offset),
-        (Outcome::Committed.code(), end)
-    );
+    assert_eq!((reply.outcome, reply.offset), (Outcome::Committed.code(), end));
     assert_eq!(bench.end_offset(1), end + 1);
 }

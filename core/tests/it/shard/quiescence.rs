@@ -27,20 +27,13 @@ fn bench() -> Bench {
 fn an_append_wakes_only_its_own_log() {
     let mut bench = bench();
     bench.run_for(Nanos(10 * TIMEOUT.0));
-    assert!(
-        bench.commits(LOG, 0, &record(100, 1)),
-        "the node lost leadership"
-    );
+    assert!(bench.commits(LOG, 0, &record(100, 1)), "the node lost leadership");
     let mut beat_counts = Vec::new();
     for _ in 0..60 {
         bench.turn();
         beat_counts.push(bench.peers.beat_count);
     }
-    assert_eq!(
-        beat_counts.iter().max(),
-        Some(&1),
-        "only one log should wake"
-    );
+    assert_eq!(beat_counts.iter().max(), Some(&1), "only one log should wake");
     assert_eq!(beat_counts.last(), Some(&0));
 }
 
@@ -55,11 +48,7 @@ fn a_new_follower_epoch_wakes_every_log() {
         beat_counts.push(bench.peers.beat_count);
     }
     assert!(beat_counts.contains(&2), "{beat_counts:?}");
-    assert_eq!(
-        beat_counts.last(),
-        Some(&0),
-        "the logs did not quiesce again"
-    );
+    assert_eq!(beat_counts.last(), Some(&0), "the logs did not quiesce again");
 }
 
 #[test]
@@ -72,10 +61,7 @@ fn a_quiescent_leader_steps_down_when_its_followers_fall_silent() {
     bench.run_for(Nanos(4 * TIMEOUT.0));
     bench.peers.are_silent = false;
     bench.turns(1);
-    assert_eq!(
-        bench.peers.vote_requests, before,
-        "silent peers should record no vote requests"
-    );
+    assert_eq!(bench.peers.vote_requests, before, "silent peers should record no vote requests");
     let request = bench.append(LOG, 0, &record(100, 1));
     let outcome = bench.reply(request).outcome;
     assert_eq!(outcome, Outcome::NotCommitted.code());
@@ -85,10 +71,8 @@ fn a_quiescent_leader_steps_down_when_its_followers_fall_silent() {
 fn a_quiescent_follower_campaigns_only_after_its_leaders_epoch_changes() {
     let mut bench = Bench::new();
     bench.end_rest(OTHER, 0);
-    let mut heartbeat = Heartbeat {
-        epoch: 5,
-        ..heartbeat(vec![beat(LOG, TERM, 0), beat(OTHER, TERM, 0)])
-    };
+    let mut heartbeat =
+        Heartbeat { epoch: 5, ..heartbeat(vec![beat(LOG, TERM, 0), beat(OTHER, TERM, 0)]) };
     bench.send(PEER, &heartbeat, &[]);
     bench.turn();
     let before = bench.peers.vote_requests;
@@ -102,15 +86,8 @@ fn a_quiescent_follower_campaigns_only_after_its_leaders_epoch_changes() {
         }
         bench.peers.vote_requests
     };
-    assert_eq!(
-        run_with_epoch(&mut bench, 5),
-        before,
-        "the node campaigned against a live leader"
-    );
-    assert!(
-        run_with_epoch(&mut bench, 6) > before,
-        "the leader may have stepped down"
-    );
+    assert_eq!(run_with_epoch(&mut bench, 5), before, "the node campaigned against a live leader");
+    assert!(run_with_epoch(&mut bench, 6) > before, "the leader may have stepped down");
     assert_eq!(bench.peers.beat_count, 2);
 }
 
@@ -121,10 +98,7 @@ fn an_election_in_one_log_does_not_disturb_another() {
         let mut bench = bench();
         bench.turns(phase);
 
-        let heartbeat = Heartbeat {
-            epoch: 7,
-            ..heartbeat(vec![beat(OTHER, TERM, 0)])
-        };
+        let heartbeat = Heartbeat { epoch: 7, ..heartbeat(vec![beat(OTHER, TERM, 0)]) };
         let before = bench.peers.vote_requests;
         bench.send(PEER, &heartbeat, &[]);
         bench.run_for(TIMEOUT);
@@ -141,10 +115,7 @@ fn a_follower_waits_for_the_first_heartbeat_of_a_new_epoch() {
         let mut bench = Bench::new();
 
         let beats = vec![beat(LOG, TERM, 0), beat(OTHER, TERM, 0)];
-        let mut heartbeat = Heartbeat {
-            epoch: 5,
-            ..heartbeat(beats.clone())
-        };
+        let mut heartbeat = Heartbeat { epoch: 5, ..heartbeat(beats.clone()) };
         bench.send(PEER, &heartbeat, &[]);
         heartbeat.beats.clear();
         for _ in 0..phase + 60 {
@@ -152,10 +123,7 @@ fn a_follower_waits_for_the_first_heartbeat_of_a_new_epoch() {
             bench.turn();
         }
         let before = bench.peers.vote_requests;
-        let ack = HeartbeatAck {
-            epoch: 6,
-            ..HeartbeatAck::default()
-        };
+        let ack = HeartbeatAck { epoch: 6, ..HeartbeatAck::default() };
         bench.send(PEER, &ack, &[]);
         bench.turns(5);
         heartbeat.epoch = 6;

@@ -81,10 +81,7 @@ fn during_an_append_read_ahead_pauses_after_a_slow_read() {
     bench.release_read();
     let size = bench.disk.segment_read_size;
     bench.turns(6);
-    assert_eq!(
-        bench.disk.segment_read_size, size,
-        "read-ahead did not pause"
-    );
+    assert_eq!(bench.disk.segment_read_size, size, "read-ahead did not pause");
     bench.turns(20);
     assert!(bench.disk.segment_read_size > size);
 }
@@ -101,11 +98,7 @@ fn during_an_append_a_new_reader_gets_small_reads() {
     bench.turns(1);
     bench.disk.segment_read_size = 0;
     assert!(!bench.fetch(LOG, 0).is_empty());
-    assert!(
-        bench.disk.segment_read_size < idle_size / 2,
-        "{}",
-        bench.disk.segment_read_size
-    );
+    assert!(bench.disk.segment_read_size < idle_size / 2, "{}", bench.disk.segment_read_size);
 }
 
 #[test]
@@ -143,10 +136,7 @@ fn one_reply_combines_several_read_ahead_buffers() {
     counts.retain(|count| *count > 1);
     let first = counts[0];
     assert!((1..=45).contains(&first), "{counts:?}");
-    let large_count = counts
-        .iter()
-        .filter(|count| **count > first * 3 / 2)
-        .count();
+    let large_count = counts.iter().filter(|count| **count > first * 3 / 2).count();
     assert!(large_count > counts.len() / 2, "{counts:?}");
 }
 
@@ -158,9 +148,7 @@ fn damage_that_read_ahead_finds_is_repaired_while_cached_records_are_served() {
         let intact = bench.segment(LOG, 0).clone();
         if is_unreadable {
             let file = File::Segment(GroupId(LOG), 0);
-            bench.disk.unreadable = (0..intact.len() / SECTOR_SIZE)
-                .map(|at| (file, at))
-                .collect();
+            bench.disk.unreadable = (0..intact.len() / SECTOR_SIZE).map(|at| (file, at)).collect();
         } else {
             bench.segment(LOG, 0).fill(1);
         }
@@ -204,8 +192,5 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
     bench.turns(8);
     assert!(!bench.has_segment(LOG, 0));
     assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
-    assert_eq!(
-        bench.disk.segment_read_size, size,
-        "the trimmed segment was read"
-    );
+    assert_eq!(bench.disk.segment_read_size, size, "the trimmed segment was read");
 }

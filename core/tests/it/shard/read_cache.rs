@@ -55,10 +55,7 @@ fn written_blocks_are_served_without_a_disk_read_or_a_copy() {
     let count = bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
     assert_eq!(read_on(&mut bench, 0, count), count);
     let it = bench.observe().counters;
-    assert_eq!(
-        (it.read_disk_bytes, it.read_copied_bytes, it.read_miss_bytes),
-        (0, 0, 0)
-    );
+    assert_eq!((it.read_disk_bytes, it.read_copied_bytes, it.read_miss_bytes), (0, 0, 0));
     assert!(it.read_hit_bytes > count * RECORD_SIZE as u64);
 }
 
@@ -71,14 +68,8 @@ fn a_replay_leaves_the_newest_blocks_in_the_cache() {
     assert_eq!(read_on(&mut bench, 0, count), count);
     let before = bench.observe();
     assert!(before.counters.read_disk_bytes > 12 << 20 && before.read_cache.bytes <= 8 << 20);
-    assert_eq!(
-        bench.read(2, 0..150, |at| record(RECORD_SIZE, at as u8)),
-        150
-    );
-    assert_eq!(
-        bench.observe().counters.read_disk_bytes,
-        before.counters.read_disk_bytes
-    );
+    assert_eq!(bench.read(2, 0..150, |at| record(RECORD_SIZE, at as u8)), 150);
+    assert_eq!(bench.observe().counters.read_disk_bytes, before.counters.read_disk_bytes);
 }
 
 #[test]
@@ -99,14 +90,7 @@ fn a_reader_that_holds_the_whole_cache_stops_no_append_and_keeps_its_bytes() {
         (2 << 20..8 << 20).contains(&it.read_cache.held_bytes)
             && it.counters.read_copied_bytes > 4 << 20
     );
-    assert!(
-        bench
-            .held_slices
-            .take()
-            .unwrap()
-            .concat()
-            .starts_with(&expected)
-    );
+    assert!(bench.held_slices.take().unwrap().concat().starts_with(&expected));
     bench.fill(LOG, 600..620, RECORD_SIZE);
     assert_eq!(bench.observe().read_cache.held_bytes, 0);
 }

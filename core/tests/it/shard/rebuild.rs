@@ -51,15 +51,9 @@ pub(super) fn read_all(bench: &mut Bench, count: u64) {
 type Damage = fn(&mut Vec<u8>, &[usize]);
 
 const DAMAGES: [(&str, Damage); 9] = [
-    ("a bit of a payload", |file, positions| {
-        file[positions[2] + 500] ^= 4
-    }),
-    ("a bit of a block's header", |file, positions| {
-        file[positions[3] + 17] ^= 1
-    }),
-    ("a bit of a size", |file, positions| {
-        file[positions[1] + 1] ^= 0x40
-    }),
+    ("a bit of a payload", |file, positions| file[positions[2] + 500] ^= 4),
+    ("a bit of a block's header", |file, positions| file[positions[3] + 17] ^= 1),
+    ("a bit of a size", |file, positions| file[positions[1] + 1] ^= 0x40),
     ("a sector of zeros", |file, positions| {
         let at = positions[4] / SECTOR_SIZE * SECTOR_SIZE;
         file[at..at + SECTOR_SIZE].fill(0);
@@ -81,9 +75,7 @@ const DAMAGES: [(&str, Damage); 9] = [
     ("truncation", |file, positions| {
         file.truncate(positions[positions.len() / 2] / SECTOR_SIZE * SECTOR_SIZE);
     }),
-    ("zeros after the first sector", |file, _| {
-        file[SECTOR_SIZE..].fill(0)
-    }),
+    ("zeros after the first sector", |file, _| file[SECTOR_SIZE..].fill(0)),
 ];
 
 #[test]
@@ -97,26 +89,14 @@ fn a_corrupt_segment_is_rebuilt_with_blocks_from_a_peer() {
             corrupt(file, &intact);
             read_all(&mut bench, count);
             let file = bench.segment(LOG, number);
-            assert_eq!(
-                file.len(),
-                size,
-                "{name}: the next segment records this size"
-            );
-            assert_eq!(
-                positions(file).len(),
-                intact.len(),
-                "{name}: blocks are missing"
-            );
+            assert_eq!(file.len(), size, "{name}: the next segment records this size");
+            assert_eq!(positions(file).len(), intact.len(), "{name}: blocks are missing");
             assert_eq!(bench.alarms(), [""; 0], "{name}");
             assert_eq!(bench.notices.len(), 2, "{name}: {:?}", bench.notices);
             assert!(bench.notices[1].contains("was rebuilt with"), "{name}");
             let request_count = bench.peers.block_requests.len();
             bench.restart();
-            assert_eq!(
-                read_on(&mut bench, 0, count),
-                count,
-                "{name}: after a restart"
-            );
+            assert_eq!(read_on(&mut bench, 0, count), count, "{name}: after a restart");
             assert_eq!(
                 bench.peers.block_requests.len(),
                 request_count,
@@ -147,25 +127,15 @@ fn a_full_disk_postpones_a_rebuild() {
     let read = read_on(&mut bench, 0, count);
     assert!(read < count);
     bench.turns(60_000);
-    assert_eq!(
-        read_on(&mut bench, read, count),
-        read,
-        "the rebuild should have failed"
-    );
+    assert_eq!(read_on(&mut bench, read, count), read, "the rebuild should have failed");
     let alarms = bench.alarms();
     assert!(alarms[0].ends_with("cannot be rebuilt: the disk is full"));
     // The attempts are at 0, 5, 15 and 35 s. Each deletes its partial file.
-    assert_eq!(
-        (bench.disk.rebuild_count, bench.disk.replacement.len()),
-        (4, 0)
-    );
+    assert_eq!((bench.disk.rebuild_count, bench.disk.replacement.len()), (4, 0));
     bench.disk.shortage = None;
     bench.turns(40_000);
     assert_eq!(read_on(&mut bench, 0, count), count);
-    assert_eq!(
-        (bench.disk.rebuild_count, bench.disk.replacement.len()),
-        (5, 0)
-    );
+    assert_eq!((bench.disk.rebuild_count, bench.disk.replacement.len()), (5, 0));
 }
 
 #[test]
@@ -177,10 +147,7 @@ fn a_rebuild_writes_nothing_until_it_has_all_blocks() {
     assert!(read_on(&mut bench, 0, count) < count);
     let before = bench.disk.segment_read_size;
     bench.turns(60_000);
-    assert_eq!(
-        (bench.disk.rebuild_count, bench.peers.block_requests.len()),
-        (0, 4)
-    );
+    assert_eq!((bench.disk.rebuild_count, bench.peers.block_requests.len()), (0, 4));
     let size = bench.segment(LOG, 0).len() as u64;
     assert!(
         bench.disk.segment_read_size - before <= 4 * size,
@@ -225,16 +192,8 @@ fn a_block_lost_on_all_replicas_is_reported_and_the_rest_is_readable() {
     let behind = format!("; readable records resume at offset {}; ", read + 1);
     assert!(alarms[0].contains(&behind), "{alarms:?}");
     assert!(alarms[0].contains("; node-2 has lost it too"));
-    assert_eq!(
-        read_on(&mut bench, 0, count),
-        read,
-        "the lost block was skipped"
-    );
-    assert_eq!(
-        read_on(&mut bench, read + 1, count),
-        count,
-        "later records should be readable"
-    );
+    assert_eq!(read_on(&mut bench, 0, count), read, "the lost block was skipped");
+    assert_eq!(read_on(&mut bench, read + 1, count), count, "later records should be readable");
     bench.peers.block_outcome = None;
     bench.turns(6_000);
     assert_eq!(read_on(&mut bench, 0, count), count);
@@ -284,10 +243,7 @@ fn a_late_read_of_a_replaced_file_does_not_affect_reads_of_the_new_one() {
         };
         bench.send(BULK, &request, &[]);
         bench.turns(300);
-        assert_eq!(
-            bench.disk.rebuild_count, 1,
-            "read {reads} of segment {number}"
-        );
+        assert_eq!(bench.disk.rebuild_count, 1, "read {reads} of segment {number}");
         bench.release_read();
         bench.turn();
         for from in (0..count).rev() {
@@ -333,11 +289,7 @@ fn grow_without_checkpoint(bench: &mut Bench, count: u64) -> u64 {
     while bench.pending.is_empty() {
         let request = bench.append(LOG, count, &record(RECORD_SIZE, count as u8));
         bench.turns(4);
-        let outcome = bench
-            .client
-            .appends
-            .get(&request)
-            .map(|reply| reply.outcome);
+        let outcome = bench.client.appends.get(&request).map(|reply| reply.outcome);
         count += u64::from(outcome == Some(Outcome::Committed.code()));
     }
     count
@@ -377,19 +329,9 @@ fn a_crash_before_the_checkpoint_leaves_the_old_segment_in_place() {
     read_all(&mut bench, count);
     bench.start_scrub();
     bench.turns(20_000);
-    let found = bench
-        .notices
-        .iter()
-        .filter(|text| text.contains("is damaged"));
+    let found = bench.notices.iter().filter(|text| text.contains("is damaged"));
     let suffix = format!("segment 1 is damaged at byte {}", positions[1]);
-    assert_eq!(
-        found.clone().count(),
-        2,
-        "expected one report before the crash and one after"
-    );
-    assert!(
-        found.clone().all(|text| text.ends_with(&suffix)),
-        "{suffix}"
-    );
+    assert_eq!(found.clone().count(), 2, "expected one report before the crash and one after");
+    assert!(found.clone().all(|text| text.ends_with(&suffix)), "{suffix}");
     assert_eq!(bench.damage(), (1, 1));
 }

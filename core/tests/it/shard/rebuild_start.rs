@@ -68,20 +68,13 @@ impl Fixture {
         let mut bench = Bench::new();
         let count = bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
         let header = bench.segment_header(LOG, 2);
-        Self {
-            bench,
-            start: 0,
-            count,
-            header,
-        }
+        Self { bench, start: 0, count, header }
     }
 
     /// The index of the block that contains the log's first offset.
     fn first(&self) -> u64 {
         let holds = |index: &u64| self.bench.sent_header(LOG, *index).next_offset().0 > self.start;
-        (1..)
-            .find(holds)
-            .expect("the log has records after the trim")
+        (1..).find(holds).expect("the log has records after the trim")
     }
 
     /// Makes the peer drop all blocks before `index`.
@@ -97,9 +90,7 @@ impl Fixture {
     fn read_from(&mut self, from: u64) {
         let mut at = from;
         for _ in 0..1_000 {
-            at = self
-                .bench
-                .read(LOG, at..self.count, |at| record(RECORD_SIZE, at as u8));
+            at = self.bench.read(LOG, at..self.count, |at| record(RECORD_SIZE, at as u8));
             if at >= self.count {
                 return;
             }
@@ -211,10 +202,7 @@ fn a_rebuild_never_drops_untrimmed_records() {
     let first = fixture.first();
     let positions = positions(fixture.bench.segment(LOG, 2));
     fixture.bench.segment(LOG, 2)[positions[3] + 80] ^= 1;
-    for (kept, head) in [
-        (first + 1, peer_head(&fixture.bench, first + 1)),
-        (first, Vec::new()),
-    ] {
+    for (kept, head) in [(first + 1, peer_head(&fixture.bench, first + 1)), (first, Vec::new())] {
         fixture.bench.peers.log_start = (kept, head);
         fixture.bench.restart();
         fixture.scrub();
@@ -251,14 +239,7 @@ fn a_request_for_trimmed_blocks_returns_the_first_segment_head() {
 
 #[test]
 fn adjacent_missing_segments_are_rebuilt() {
-    let all: [&[u32]; 6] = [
-        &[0, 1],
-        &[1, 2],
-        &[2, 3],
-        &[0, 1, 2],
-        &[1, 2, 3],
-        &[0, 1, 2, 3],
-    ];
+    let all: [&[u32]; 6] = [&[0, 1], &[1, 2], &[2, 3], &[0, 1, 2], &[1, 2, 3], &[0, 1, 2, 3]];
     for deleted in all {
         let mut fixture = Fixture::untrimmed();
         let what = format!("{deleted:?}");
@@ -270,9 +251,7 @@ fn adjacent_missing_segments_are_rebuilt() {
         fixture.assert_repaired(0, &what);
         assert_eq!(fixture.bench.segments(LOG), [0, 1, 2, 3], "{what}");
         // Appends and trims work afterwards.
-        fixture.count = fixture
-            .bench
-            .fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
+        fixture.count = fixture.bench.fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
         fixture.read_from(0);
         let end = fixture.bench.end_offset(LOG);
         fixture.bench.send_trim(LOG, end);
@@ -294,16 +273,8 @@ fn a_trimmed_log_recovers_from_the_loss_of_all_segments() {
     fixture.wait();
     assert!(fixture.bench.fetch(LOG, fixture.start).is_empty());
     assert_eq!(fixture.bench.fetch_outcome(), FetchOutcome::Damaged);
-    assert!(
-        fixture
-            .bench
-            .alarms()
-            .concat()
-            .contains("are lost in segment 2")
-    );
-    fixture.count = fixture
-        .bench
-        .fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
+    assert!(fixture.bench.alarms().concat().contains("are lost in segment 2"));
+    fixture.count = fixture.bench.fill_to_segment(LOG, 4, fixture.count, RECORD_SIZE);
     fixture.bench.restart();
     fixture.trim_peer(first - 3);
     fixture.scrub();

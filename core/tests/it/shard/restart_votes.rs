@@ -17,10 +17,7 @@ fn restarted() -> Bench {
     bench.peers.votes_granted = 0;
     bench.connect(THIRD, 3, Lane::Control);
     request_votes(&mut bench, 20);
-    assert_eq!(
-        bench.peers.votes_granted, 0,
-        "the node voted before hearing from node 2"
-    );
+    assert_eq!(bench.peers.votes_granted, 0, "the node voted before hearing from node 2");
     bench
 }
 
@@ -40,26 +37,16 @@ fn a_restarted_node_votes_once_all_peers_have_connected_or_timed_out() {
     assert!(bench.peers.votes_granted > 0, "all peers have connected");
     let mut bench = restarted();
     request_votes(&mut bench, 35);
-    assert!(
-        bench.peers.votes_granted > 0,
-        "the wait for node 2 should time out"
-    );
+    assert!(bench.peers.votes_granted > 0, "the wait for node 2 should time out");
 }
 
 #[test]
 fn a_peer_that_reports_a_higher_durable_lsn_stops_a_node_from_voting() {
     let mut bench = restarted();
-    let report = Hello {
-        heard_through: 1 << 30,
-        heard_life: 1,
-        ..hello(2, Lane::Control)
-    };
+    let report = Hello { heard_through: 1 << 30, heard_life: 1, ..hello(2, Lane::Control) };
     bench.send(PEER, &report, &[]);
     request_votes(&mut bench, 100);
     assert_eq!(bench.peers.votes_granted, 0);
     let is_report = |text: &String| text.contains("reported durable to node-2");
-    assert_eq!(
-        bench.notices.iter().filter(|text| is_report(text)).count(),
-        1
-    );
+    assert_eq!(bench.notices.iter().filter(|text| is_report(text)).count(), 1);
 }

@@ -47,21 +47,12 @@ fn an_intact_disk_is_read_once_and_not_changed() {
     let (mut bench, _) = cold();
     let before = bench.disk.segment_read_size;
     bench.scrub();
-    let size: usize = [0, 1]
-        .map(|number| bench.segment(LOG, number).len())
-        .iter()
-        .sum();
+    let size: usize = [0, 1].map(|number| bench.segment(LOG, number).len()).iter().sum();
     let read = bench.disk.segment_read_size - before;
     let limit = size as u64 * 3 / 2;
-    assert!(
-        (size as u64..limit).contains(&read),
-        "{read} bytes of {size}"
-    );
+    assert!((size as u64..limit).contains(&read), "{read} bytes of {size}");
     assert_eq!(bench.damage(), (0, 0));
-    assert_eq!(
-        (bench.peers.block_requests.len(), bench.notices.len()),
-        (0, 0)
-    );
+    assert_eq!((bench.peers.block_requests.len(), bench.notices.len()), (0, 0));
 }
 
 #[test]

@@ -40,9 +40,7 @@ const LOSSES: [(&str, bool, Loss); 8] = [
         Some(file)
     }),
     ("the content", true, |_| Some(Vec::new())),
-    ("the content, to zeros", true, |file| {
-        Some(vec![0; file.len()])
-    }),
+    ("the content, to zeros", true, |file| Some(vec![0; file.len()])),
     ("the file", true, |_| None),
 ];
 
@@ -73,10 +71,7 @@ fn a_segment_with_a_damaged_head_is_rebuilt() {
             assert_eq!(positions(&file).len(), positions(&whole).len(), "{what}");
             let new = SegmentHeader::check(&file).expect("a header");
             let copy_size = new.state.copy_size();
-            assert!(
-                file[..copy_size] == file[copy_size..2 * copy_size],
-                "{what}"
-            );
+            assert!(file[..copy_size] == file[copy_size..2 * copy_size], "{what}");
             // The producer state of segment 0 is always empty. That of a later one cannot be
             // rebuilt.
             let is_known = number == 0 || !is_state_lost;
@@ -107,10 +102,8 @@ fn a_head_from_another_segment_is_detected_and_repaired() {
     for (number, other) in [(0, 1), (1, 0)] {
         for is_whole_head in [false, true] {
             let (mut bench, count) = cold();
-            let (whole, foreign) = (
-                bench.segment(LOG, number).clone(),
-                bench.segment(LOG, other).clone(),
-            );
+            let (whole, foreign) =
+                (bench.segment(LOG, number).clone(), bench.segment(LOG, other).clone());
             let head = SegmentHeader::check(&foreign).expect("a header").state;
             let size = match is_whole_head {
                 true => head.head_size as usize,
@@ -121,14 +114,7 @@ fn a_head_from_another_segment_is_detected_and_repaired() {
             read_all(&mut bench, count);
             bench.turns(2_000);
             let text = format!("log log-1: segment {number} has the header of segment {other}");
-            assert_eq!(
-                bench
-                    .notices
-                    .iter()
-                    .filter(|notice| **notice == text)
-                    .count(),
-                1
-            );
+            assert_eq!(bench.notices.iter().filter(|notice| **notice == text).count(), 1);
             assert_eq!((bench.damage(), bench.alarms()), ((1, 1), vec![]));
             let file = bench.segment(LOG, number).clone();
             let new = SegmentHeader::check(&file).expect("a header");
@@ -146,11 +132,7 @@ fn a_scrub_repairs_either_copy_of_a_head() {
     let (mut bench, count) = cold();
     let whole = bench.segment(LOG, 1).clone();
     let head = SegmentHeader::check(&whole).expect("a header").state;
-    for at in [
-        head.copy_size() + 3,
-        head.copy_size() + SECTOR_SIZE + 60,
-        SECTOR_SIZE + 60,
-    ] {
+    for at in [head.copy_size() + 3, head.copy_size() + SECTOR_SIZE + 60, SECTOR_SIZE + 60] {
         bench.segment(LOG, 1)[at] ^= 0x20;
         let (before, _) = bench.damage();
         bench.scrub();

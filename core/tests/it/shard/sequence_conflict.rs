@@ -29,17 +29,11 @@ fn a_conflict_with_an_uncommitted_append_is_not_reported_until_that_commits() {
         cluster.until("both results", |it| {
             remotes.iter_mut().for_each(|remote| remote.turn(it));
             let count = remotes.iter().map(|it| it.results.len()).sum::<usize>();
-            assert!(
-                count == 0 || commit(it) > before,
-                "a result precedes the commit"
-            );
+            assert!(count == 0 || commit(it) > before, "a result precedes the commit");
             count == 2
         });
         let results = remotes.map(|it| it.results[&0]);
         let conflict = Err(AppendError::SequenceConflict);
-        assert!(
-            results.contains(&Ok(1)) && results.contains(&conflict),
-            "{results:?}"
-        );
+        assert!(results.contains(&Ok(1)) && results.contains(&conflict), "{results:?}");
     }
 }

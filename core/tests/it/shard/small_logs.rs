@@ -61,18 +61,12 @@ fn many_small_logs_never_fill_the_ring() {
     // The logs beyond that budget must have segments.
     let written = (1..=LOG_COUNT).filter(|log| bench.has_segment(*log, 0));
     let (written, relocated_size_max) = (written.count(), RING.file_size / 2);
-    assert!(
-        written as u64 >= u64::from(LOG_COUNT) - relocated_size_max / 900,
-        "{written}"
-    );
+    assert!(written as u64 >= u64::from(LOG_COUNT) - relocated_size_max / 900, "{written}");
     bench.restart();
     for log in 1..=LOG_COUNT {
         for offset in 0..round {
             let found = bench.fetch(log, offset);
-            assert!(
-                found.starts_with(&record(900, offset as u8)),
-                "log {log} at {offset}"
-            );
+            assert!(found.starts_with(&record(900, offset as u8)), "log {log} at {offset}");
         }
     }
 }

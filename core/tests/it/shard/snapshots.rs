@@ -21,10 +21,7 @@ fn leader() -> (Bench, u64) {
     let start = header.first_offset.0 + 3;
     let request = bench.send_trim(LOG, start);
     bench.turns(8);
-    assert_eq!(
-        bench.client.trims[&request].outcome,
-        TrimOutcome::Done.code()
-    );
+    assert_eq!(bench.client.trims[&request].outcome, TrimOutcome::Done.code());
     (bench, start)
 }
 
@@ -65,10 +62,7 @@ fn a_leader_sends_a_snapshot_and_then_the_remaining_blocks() {
     let header = SegmentHeader::check(head).expect("a header");
     assert_eq!(header.segment, 2);
     assert!(header.first_offset.0 <= start);
-    assert!(
-        bench.matched(LOG) > matched_before,
-        "the follower did not catch up"
-    );
+    assert!(bench.matched(LOG) > matched_before, "the follower did not catch up");
 }
 
 /// A replica that started from a later head would discard records that are not trimmed.
@@ -83,10 +77,7 @@ fn a_head_from_another_segment_is_never_sent() {
         header.map(|header| header.segment)
     };
     assert_eq!(sent_segment(&mut bench), Some(2));
-    let size = SegmentHeader::check(&later)
-        .expect("a header")
-        .state
-        .copy_size();
+    let size = SegmentHeader::check(&later).expect("a header").state.copy_size();
     for copies in [1, 2] {
         bench.segment(LOG, 2)[..copies * size].copy_from_slice(&later[..copies * size]);
         // The second copy is sent if it is still the segment's own.
@@ -131,12 +122,8 @@ fn an_installed_snapshot_replaces_the_log_and_survives_restarts() {
     bench.read_mode = ReadMode::Committed;
     let mut count = header.first_offset.0;
     while bench.segments(LOG).len() < 2 {
-        let request = bench.send_append(
-            LOG,
-            (77, 0),
-            count - header.first_offset.0,
-            &record(RECORD_SIZE, 1),
-        );
+        let request =
+            bench.send_append(LOG, (77, 0), count - header.first_offset.0, &record(RECORD_SIZE, 1));
         let reply = bench.reply(request);
         if reply.outcome == Outcome::Committed.code() {
             assert_eq!(reply.offset, count);
@@ -145,10 +132,7 @@ fn an_installed_snapshot_replaces_the_log_and_survives_restarts() {
     }
     // Segments that received only records below the start are deleted already.
     let numbers = bench.segments(LOG);
-    assert!(
-        numbers[0] >= 2 && numbers[1] == numbers[0] + 1,
-        "{numbers:?}"
-    );
+    assert!(numbers[0] >= 2 && numbers[1] == numbers[0] + 1, "{numbers:?}");
     bench.restart();
     assert!(!bench.fetch(LOG, start).is_empty());
 }

@@ -65,9 +65,7 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
     for _ in 0..3 {
         advance_ring(&mut bench, &mut sequence, 12);
         assert!(
-            requests
-                .iter()
-                .all(|request| !bench.client.appends.contains_key(request)),
+            requests.iter().all(|request| !bench.client.appends.contains_key(request)),
             "an append was answered without a quorum"
         );
         bench.restart();
@@ -78,21 +76,12 @@ fn a_log_without_a_quorum_does_not_stop_its_shard() {
         let request = bench.append(STUCK, at, record);
         bench.turns(2_000);
         let reply = bench.client.appends[&request];
-        assert_eq!(
-            (reply.outcome, reply.offset),
-            (Outcome::Committed.code(), at)
-        );
+        assert_eq!((reply.outcome, reply.offset), (Outcome::Committed.code(), at));
     }
-    assert!(
-        read(&mut bench, &records) == records.concat(),
-        "the contents differ"
-    );
+    assert!(read(&mut bench, &records) == records.concat(), "the contents differ");
     // Once committed, the blocks move to a segment.
     advance_ring(&mut bench, &mut sequence, 12);
-    assert!(
-        read(&mut bench, &records) == records.concat(),
-        "the contents differ"
-    );
+    assert!(read(&mut bench, &records) == records.concat(), "the contents differ");
 }
 
 const UNCOMMITTED: u8 = 5;
@@ -224,10 +213,7 @@ fn a_full_disk_stops_appends_but_not_votes() {
         let granted = bench.peers.votes_granted;
         bench.send(PEER, &request, &[]);
         bench.turns(3);
-        assert!(
-            bench.peers.votes_granted > granted,
-            "no room for a vote in term {term}"
-        );
+        assert!(bench.peers.votes_granted > granted, "no room for a vote in term {term}");
         term += 1;
     }
     bench.disk.shortage = None;
@@ -254,10 +240,7 @@ fn running_out_of_file_descriptors_is_not_reported_as_a_full_disk() {
 /// Returns a leader whose disk is full and whose journal is full of committed blocks, and its
 /// number of records. The journal files hold as many writes as in production.
 fn full() -> (Bench, u64) {
-    let mut bench = Bench::with_ring(Ring {
-        file_size: 32 * RING.run_size as u64,
-        ..RING
-    });
+    let mut bench = Bench::with_ring(Ring { file_size: 32 * RING.run_size as u64, ..RING });
     let mut sequence = 0;
     bench.disk.shortage = Some(Shortage::Space);
     while bench.commits(HEALTHY, sequence, &record(55_000, sequence as u8)) {
@@ -276,10 +259,7 @@ fn relocation_stops_when_it_cannot_free_space() {
     let before = bench.disk.journal_file_count;
     bench.turns(20_000);
     let started = bench.disk.journal_file_count - before;
-    assert!(
-        started < 30,
-        "{started} journal files were written in 20 idle seconds"
-    );
+    assert!(started < 30, "{started} journal files were written in 20 idle seconds");
     bench.peers.are_silent = false;
     bench.disk.shortage = None;
     bench.restart();
@@ -295,10 +275,7 @@ fn a_full_journal_recovers_its_commit_index_without_peers() {
     bench.restart();
     bench.disk.shortage = None;
     bench.turns(2_000);
-    assert!(
-        bench.has_segment(HEALTHY, 0),
-        "no block has left the journal"
-    );
+    assert!(bench.has_segment(HEALTHY, 0), "no block has left the journal");
 }
 
 #[test]
@@ -308,10 +285,7 @@ fn a_log_that_waits_for_its_segments_leaves_room_to_others() {
     let mut sequence = 0;
     while bench.commits(STUCK, sequence, &record(40_000, sequence as u8)) {
         sequence += 1;
-        assert!(
-            sequence < 100,
-            "more records were accepted than the ring holds"
-        );
+        assert!(sequence < 100, "more records were accepted than the ring holds");
     }
     for at in 0..3 {
         assert!(bench.commits(HEALTHY, at, &record(40_000, at as u8)));

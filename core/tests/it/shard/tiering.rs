@@ -73,9 +73,7 @@ impl Objects for State {
 impl State {
     fn get(&self, object: &Link, range: Range<u64>) -> Bytes {
         let object = self.objects.get(&object.name());
-        object.map_or_else(Bytes::new, |it| {
-            it.slice(range.start as usize..range.end as usize)
-        })
+        object.map_or_else(Bytes::new, |it| it.slice(range.start as usize..range.end as usize))
     }
 
     fn apply(&mut self, (name, bytes): (String, Option<Bytes>)) {
@@ -86,26 +84,15 @@ impl State {
     }
 
     fn tier(&self, node: usize) -> Option<Tier> {
-        self.cluster.nodes[node]
-            .shard
-            .as_ref()?
-            .query()
-            .tiers()
-            .pop()
+        self.cluster.nodes[node].shard.as_ref()?.query().tiers().pop()
     }
 
     fn check_start(&self, start: u64) {
         // Blocks without records count too.
-        let later: usize = self.sent[start as usize..]
-            .iter()
-            .map(|it| it.0 + 3000)
-            .sum();
+        let later: usize = self.sent[start as usize..].iter().map(|it| it.0 + 3000).sum();
         let age = || self.cluster.now.since(self.sent[start as usize - 1].1).0 / 1_000_000_000;
         let is_justified = start <= self.trimmed
-            || self
-                .limits
-                .bytes
-                .is_some_and(|min| later as u64 + 200_000 >= min)
+            || self.limits.bytes.is_some_and(|min| later as u64 + 200_000 >= min)
             || self.limits.seconds.is_some_and(|max| age() >= max);
         assert!(is_justified, "nothing justifies the start {start}");
     }
@@ -131,15 +118,10 @@ impl State {
             return Vec::new();
         };
         let chain = Chain::new(self, it.head, it.start);
-        let Poll::Ready(Ok(links)) = poll(pin!(chain.all())) else {
-            panic!("the links are lost")
-        };
+        let Poll::Ready(Ok(links)) = poll(pin!(chain.all())) else { panic!("the links are lost") };
         assert!(links.windows(2).all(|it| it[0].end == it[1].first));
         let names = Vec::from_iter(links.iter().map(Link::name));
-        assert!(
-            names.iter().all(|it| self.objects.contains_key(it)),
-            "an object is lost"
-        );
+        assert!(names.iter().all(|it| self.objects.contains_key(it)), "an object is lost");
         names
     }
 
@@ -201,15 +183,8 @@ impl World {
     /// Some requests outlast an election.
     async fn reach_store(&self) -> Result<(), ()> {
         let has_faults = self.state().has_faults;
-        self.sleep(if has_faults && self.below(40) == 0 {
-            1500
-        } else {
-            8
-        })
-        .await;
-        (!(has_faults && self.below(20) == 0 || self.state().is_down))
-            .then_some(())
-            .ok_or(())
+        self.sleep(if has_faults && self.below(40) == 0 { 1500 } else { 8 }).await;
+        (!(has_faults && self.below(20) == 0 || self.state().is_down)).then_some(()).ok_or(())
     }
 
     async fn change(&self, name: &str, bytes: Option<Bytes>) -> Result<(), ()> {
@@ -231,15 +206,9 @@ impl World {
         let token = {
             let it = &mut *self.state();
             let size_max = [1, 30_000][it.cluster.below(2)];
-            let request = FetchRequest {
-                from: Offset(from),
-                size_max,
-                wait: Nanos(0),
-                mode,
-            };
+            let request = FetchRequest { from: Offset(from), size_max, wait: Nanos(0), mode };
             it.token += 1;
-            it.client
-                .fetch(it.cluster.now, GROUP, it.token, request, isolation);
+            it.client.fetch(it.cluster.now, GROUP, it.token, request, isolation);
             it.token
         };
         let result = self.until(|it| it.client.fetches.remove(&token)).await;
@@ -299,10 +268,7 @@ impl World {
                     Options::default(),
                 );
             }
-            assert_eq!(
-                self.until(|it| it.client.results.remove(&offset)).await,
-                Ok(offset)
-            );
+            assert_eq!(self.until(|it| it.client.results.remove(&offset)).await, Ok(offset));
             self.state().acked += 1;
             self.sleep(80).await;
         }
@@ -312,11 +278,7 @@ impl World {
         while self.state().has_faults {
             let end = self.state().acked as usize;
             _ = self
-                .copy(
-                    &mut Builder::new(self.below(end + 1) as u64, usize::MAX),
-                    u64::MAX,
-                    mode,
-                )
+                .copy(&mut Builder::new(self.below(end + 1) as u64, usize::MAX), u64::MAX, mode)
                 .await;
             self.sleep(60).await;
         }
@@ -326,10 +288,7 @@ impl World {
         let mut from = 0;
         while from < self.state().acked {
             let mut object = Builder::new(from, usize::MAX);
-            from = match self
-                .copy(&mut object, u64::MAX, ReadMode::Linearizable)
-                .await
-            {
+            from = match self.copy(&mut object, u64::MAX, ReadMode::Linearizable).await {
                 Err(AskError::Trimmed { first_offset }) => first_offset.0,
                 result => result.map(|_| object.end()).unwrap(),
             };
@@ -367,9 +326,7 @@ impl World {
 
     async fn serve(&self, node: usize) {
         loop {
-            let read = self
-                .until(|it| it.cluster.nodes[node].cold_reads.pop_front())
-                .await;
+            let read = self.until(|it| it.cluster.nodes[node].cold_reads.pop_front()).await;
             let host = Node(self, node);
             let result = match Chain::new(&host, read.archived.head, read.archived.start)
                 .read(read.want, read.size_max)
@@ -405,11 +362,7 @@ impl Host for Node<'_> {
 
     async fn fill(&self, object: &mut Builder, end: u64) -> Result<bool, ()> {
         while object.end() < end
-            && self
-                .0
-                .copy(object, end, ReadMode::Linearizable)
-                .await
-                .map_err(drop)?
+            && self.0.copy(object, end, ReadMode::Linearizable).await.map_err(drop)?
         {}
         Ok(true)
     }
@@ -429,10 +382,7 @@ impl Host for Node<'_> {
     async fn list(&self) -> Result<BTreeMap<String, u64>, ()> {
         self.0.reach_store().await?;
         let state = self.0.state();
-        let sizes = state
-            .objects
-            .iter()
-            .map(|it| (it.0.clone(), it.1.len() as u64));
+        let sizes = state.objects.iter().map(|it| (it.0.clone(), it.1.len() as u64));
         Ok(sizes.collect())
     }
 
@@ -455,10 +405,7 @@ impl Host for Node<'_> {
 /// Returns the number of reads from the archive.
 fn run(seed: u64) -> usize {
     let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|it| it.clock_error = Some(0));
+    cluster.nodes.iter_mut().for_each(|it| it.clock_error = Some(0));
     cluster.publish(|it| (it.level, it.archive) = (Level::V3, Some(Archive::default())));
     assert_eq!(cluster.create(&[0, 1, 2]), GROUP);
     let limits = Retention {
@@ -503,24 +450,16 @@ fn run(seed: u64) -> usize {
         Box::pin(world.read(ReadMode::Committed)),
     ];
     for turn in 0..FAULTY_TURN_COUNT + 200_000 {
-        nodes
-            .iter_mut()
-            .flatten()
-            .for_each(|it| _ = poll(it.as_mut()));
+        nodes.iter_mut().flatten().for_each(|it| _ = poll(it.as_mut()));
         clients.retain_mut(|it| poll(it.as_mut()).is_pending());
         let it = &mut *world.state();
         if turn == FAULTY_TURN_COUNT {
             (it.has_faults, it.is_down, it.cluster.control_only) = (false, false, None);
-            it.cluster
-                .nodes
-                .iter_mut()
-                .for_each(|it| it.disk.shortage = None);
+            it.cluster.nodes.iter_mut().for_each(|it| it.disk.shortage = None);
             it.cluster.alter(GROUP, |log, _| {
                 (log.tiering.on, log.tiering.local_seconds) = (Some(true), Some(0))
             });
-            std::mem::take(&mut it.late)
-                .into_iter()
-                .for_each(|change| it.apply(change));
+            std::mem::take(&mut it.late).into_iter().for_each(|change| it.apply(change));
             // A new sweeper lists its folder at once.
             nodes = [0, 1, 2, 3].map(start);
         } else if let Some(node) = it.has_faults.then(|| it.cause_fault()).flatten() {
@@ -531,11 +470,7 @@ fn run(seed: u64) -> usize {
         let needed = it.check();
         if clients.is_empty()
             && it.objects.keys().eq(&needed)
-            && it
-                .cluster
-                .nodes
-                .iter()
-                .all(|it| it.disk.used_size() < 200_000)
+            && it.cluster.nodes.iter().all(|it| it.disk.used_size() < 200_000)
         {
             let is_expired = limits.seconds.is_none() || needed.is_empty();
             let size: usize = it.objects.values().map(Bytes::len).sum();
@@ -589,10 +524,7 @@ fn offer(
     };
     let (leader, offer) = (
         cluster.leader(GROUP),
-        Offer::Object(
-            Head { last, previous },
-            cluster.now.after(Nanos::from_millis(2400)),
-        ),
+        Offer::Object(Head { last, previous }, cluster.now.after(Nanos::from_millis(2400))),
     );
     cluster.nodes[leader].tell(Event::Offer(GROUP, offer.into()));
     cluster.run(2500);
@@ -600,11 +532,7 @@ fn offer(
     let tier = cluster.nodes[leader].query().tiers().remove(0);
     let part = cluster.nodes[leader].observe().log_sizes[0].archived;
     let local_start = part.map_or(tier.start(), |it| it.local_start);
-    (
-        tier.start(),
-        local_start,
-        tier.archived.map(|it| it.head.last),
-    )
+    (tier.start(), local_start, tier.archived.map(|it| it.head.last))
 }
 
 #[test]
@@ -660,15 +588,9 @@ fn a_log_that_is_being_restored_keeps_no_archived_record_on_the_disks() {
 fn a_node_that_is_cut_off_from_the_archive_hands_over_its_tiered_logs() {
     let cluster = &mut tiered();
     let node = cluster.leader(GROUP);
-    let report = ArchiveUse {
-        home: 0,
-        is_confirmed: true,
-        is_cut_off: true,
-    };
+    let report = ArchiveUse { home: 0, is_confirmed: true, is_cut_off: true };
     // The balancer would give the log back to its preferred leader.
-    cluster.alter(GROUP, |log, _| {
-        log.assigned = [0, 1, 2].map(|it| id((node + it) % 3)).into()
-    });
+    cluster.alter(GROUP, |log, _| log.assigned = [0, 1, 2].map(|it| id((node + it) % 3)).into());
     cluster.publish(|it| it.archive.as_mut().unwrap().nodes = [(id(node), report)].into());
     cluster.run(2000);
     for _ in 0..100 {

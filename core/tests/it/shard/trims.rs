@@ -76,10 +76,7 @@ fn an_uncommitted_trim_has_no_effect() {
     let start = bench.segment_header(LOG, 1).first_offset.0;
     let request = bench.send_trim(LOG, start);
     bench.turns(8);
-    assert!(
-        !bench.client.trims.contains_key(&request),
-        "the trim was answered without a quorum"
-    );
+    assert!(!bench.client.trims.contains_key(&request), "the trim was answered without a quorum");
     assert!(!bench.fetch(LOG, 0).is_empty());
     assert_eq!(bench.segments(LOG), [0, 1, 2]);
     // The trim survives a restart in the journal, and takes effect once it commits.
@@ -180,11 +177,7 @@ fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
         bench.restart();
         bench.step(Input::Date(UnixSeconds(2_000_000 + elapsed)));
         bench.turns(3_000);
-        assert_eq!(
-            bench.fetch(LOG, 0).is_empty(),
-            elapsed == 1_500,
-            "at {elapsed} s"
-        );
+        assert_eq!(bench.fetch(LOG, 0).is_empty(), elapsed == 1_500, "at {elapsed} s");
     }
     assert_eq!(bench.client.last_fetch.first_offset, 1);
     assert_eq!(bench.segments(LOG), [0; 0]);

@@ -82,13 +82,7 @@ impl Host {
             self.bench.send(ConnectionId(connection), &hello, &[]);
             self.bench.turn();
         }
-        self.readers.push(Reader {
-            kind,
-            connection,
-            size: 0,
-            served_at: 0,
-            wait_max: 0,
-        });
+        self.readers.push(Reader { kind, connection, size: 0, served_at: 0, wait_max: 0 });
     }
 
     fn fetch(&mut self, reader: usize, from: u64) {
@@ -201,9 +195,8 @@ fn run(seed: u64) -> Vec<Reader> {
     (0..16 + host.below(16)).for_each(|_| host.add(Kind::Crowded, 1000));
     (0..4 + host.below(6)).for_each(|at| host.add(Kind::Alone, 1010 + at));
     host.add(Kind::Tail, 1000);
-    for (kind, connection) in [Kind::Tail, Kind::Wide, Kind::Slow, Kind::Stalled]
-        .into_iter()
-        .zip(1001..)
+    for (kind, connection) in
+        [Kind::Tail, Kind::Wide, Kind::Slow, Kind::Stalled].into_iter().zip(1001..)
     {
         host.add(kind, connection);
     }
@@ -249,10 +242,7 @@ fn each_reader_waits_a_bounded_time_and_equal_ones_get_equal_shares() {
             let equals = readers.iter().filter(|it| kinds.contains(&it.kind));
             let sizes = Vec::from_iter(equals.map(|it| it.size));
             let (least, most) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());
-            assert!(
-                10 * least >= 7 * most,
-                "seed {seed}: {kinds:?} got {sizes:?}"
-            );
+            assert!(10 * least >= 7 * most, "seed {seed}: {kinds:?} got {sizes:?}");
         }
     }
 }
@@ -270,10 +260,7 @@ fn a_hung_disk_holds_up_no_read_at_the_end_and_does_not_count_as_load() {
         assert!(!bench.client.fetches[&at_end].1.is_empty());
         bench.turns(900);
         let reply = bench.client.last_fetch;
-        assert_eq!(
-            (reply.outcome, reply.retry_after_us),
-            (FetchOutcome::Busy.code(), expected)
-        );
+        assert_eq!((reply.outcome, reply.retry_after_us), (FetchOutcome::Busy.code(), expected));
         bench.turns(1000);
     }
 }

@@ -42,11 +42,7 @@ fn a_replica_reports_that_it_is_unsure_until_a_peer_serves_the_blocks() {
         assert_eq!(corrupt(&mut bench, 2), 1);
         bench.peers.block_outcome = Some(outcome);
         bench.restart();
-        assert_eq!(
-            read_on(&mut bench, 0),
-            0,
-            "nothing is known to be committed"
-        );
+        assert_eq!(read_on(&mut bench, 0), 0, "nothing is known to be committed");
         let alarms = bench.alarms();
         let begin = "log log-1: this replica is unsure, blocks 4 to 4 are lost, from offset 2 on";
         assert_eq!(alarms.len(), 1, "{alarms:?}");
@@ -159,11 +155,7 @@ fn a_truncated_block_does_not_hide_the_loss_of_its_replacement() {
     erase_flush_header(&mut bench, &blocks[1]);
     bench.restart();
     assert_eq!(read_on(&mut bench, 0), COUNT, "{:?}", bench.client.alarms());
-    assert!(
-        bench.commits(LOG, COUNT, &record_at(0)),
-        "{:?}",
-        bench.client.alarms()
-    );
+    assert!(bench.commits(LOG, COUNT, &record_at(0)), "{:?}", bench.client.alarms());
 }
 
 /// A leader with a committed trim to `start`, and a corrupt record at `lost`, below it. Its peer
@@ -185,23 +177,14 @@ fn lost_blocks_that_peers_have_trimmed_do_not_leave_a_replica_unsure() {
         let mut bench = trimmed(4, lost);
         for _ in 0..3 {
             bench.restart();
-            assert_eq!(
-                read_on(&mut bench, 4),
-                COUNT,
-                "{lost}: {:?}",
-                bench.client.alarms()
-            );
+            assert_eq!(read_on(&mut bench, 4), COUNT, "{lost}: {:?}", bench.client.alarms());
             assert!(bench.fetch(LOG, 3).is_empty());
             assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
             assert_eq!(bench.client.last_fetch.first_offset, 4);
             assert_eq!(bench.alarms(), [""; 0]);
         }
         let again = bench.append(LOG, COUNT, &record_at(COUNT));
-        assert_eq!(
-            bench.reply(again).offset,
-            COUNT,
-            "the retry was stored again"
-        );
+        assert_eq!(bench.reply(again).offset, COUNT, "the retry was stored again");
         assert!(bench.commits(LOG, COUNT + 1, &record_at(0)));
     }
 }
@@ -225,11 +208,7 @@ fn a_peers_log_start_is_ignored_unless_it_fits_the_local_log() {
         let intact = bench.peers.log_start.clone();
         damage(&mut bench);
         bench.restart();
-        assert_eq!(
-            read_on(&mut bench, 4),
-            4,
-            "nothing is known to be committed"
-        );
+        assert_eq!(read_on(&mut bench, 4), 4, "nothing is known to be committed");
         assert_eq!(bench.alarms().len(), 1);
         bench.peers.log_start = intact;
         bench.turns(2_000);

@@ -87,13 +87,8 @@ impl CheckedCluster {
     /// Creates stopped nodes from the state in `base`.
     pub(super) fn on(base: &Base) -> Self {
         let node = |number: usize| {
-            let mut node = Node::new(
-                number,
-                NODE_COUNT,
-                1,
-                base.disks[number].clone(),
-                Shape::SMALL,
-            );
+            let mut node =
+                Node::new(number, NODE_COUNT, 1, base.disks[number].clone(), Shape::SMALL);
             node.now = base.now;
             node
         };
@@ -146,11 +141,7 @@ impl CheckedCluster {
 
     /// Runs up to 300 turns, until `take` finds a reply at `node`.
     fn reply<T>(&mut self, node: usize, take: impl Fn(&mut Node) -> Option<T>) -> Option<T> {
-        let turn_count = if self.nodes[node].is_running() {
-            300
-        } else {
-            0
-        };
+        let turn_count = if self.nodes[node].is_running() { 300 } else { 0 };
         (0..turn_count).find_map(|_| {
             self.run(1);
             take(&mut self.nodes[node])
@@ -159,10 +150,7 @@ impl CheckedCluster {
 
     /// Appends one record at the leader. Returns false if no node commits it in time.
     pub(super) fn append(&mut self, record: &[u8]) -> bool {
-        let (offset, end) = (
-            self.log.records.len() as u64,
-            self.now.after(APPEND_TIMEOUT),
-        );
+        let (offset, end) = (self.log.records.len() as u64, self.now.after(APPEND_TIMEOUT));
         while self.now < end {
             let node = self.leader;
             let request = self.nodes[node].send_append(GROUP.0, (5, 1), offset, &payload(record));
@@ -262,10 +250,7 @@ impl CheckedCluster {
             assert_eq!(offset.0, next, "the offsets have a gap");
             // The log may also hold records that were never acknowledged.
             let acknowledged = self.log.records.get(next as usize);
-            assert!(
-                acknowledged.is_none_or(|it| value == it),
-                "record {next} has changed"
-            );
+            assert!(acknowledged.is_none_or(|it| value == it), "record {next} has changed");
             next += 1;
         }
         assert!(next > from, "the reply lacks record {from}");

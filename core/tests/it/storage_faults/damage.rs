@@ -47,10 +47,7 @@ impl Damage {
 
     /// Whether the damage affects a whole file, regardless of the chosen sector.
     pub(super) fn is_whole_file(self) -> bool {
-        matches!(
-            self,
-            Self::Deleted | Self::DeletedPair | Self::DeletedAll | Self::Stale
-        )
+        matches!(self, Self::Deleted | Self::DeletedPair | Self::DeletedAll | Self::Stale)
     }
 
     /// Applies the damage. `old` is an earlier copy of the disk. Returns false if nothing changed.
@@ -58,10 +55,7 @@ impl Damage {
         let was = disk.files[&name].clone();
         let begin = sector * SECTOR_SIZE;
         let range = begin..(begin + SECTOR_SIZE).min(was.len());
-        let overwritten = disk
-            .overwritten
-            .as_ref()
-            .expect("the disk records old sectors");
+        let overwritten = disk.overwritten.as_ref().expect("the disk records old sectors");
         let before = overwritten.get(&(name, sector)).cloned();
         let before = before.unwrap_or_else(|| vec![0; range.len()]);
         let file = disk.file_mut(name);

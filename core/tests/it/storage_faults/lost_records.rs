@@ -67,10 +67,9 @@ fn blocks(disk: &Disk, node: usize) -> BTreeMap<u64, Copies> {
             }
             let begin = position as usize;
             let place = (name, begin..begin + header.size as usize);
-            let block = blocks.entry(header.index.0).or_insert_with(|| Copies {
-                offsets,
-                places: Vec::new(),
-            });
+            let block = blocks
+                .entry(header.index.0)
+                .or_insert_with(|| Copies { offsets, places: Vec::new() });
             block.places.push(place);
         }
     }
@@ -101,11 +100,7 @@ fn hits(number: usize, index: u64) -> [Vec<u64>; NODE_COUNT] {
         // neighbours.
         _ if index < SMALL_COUNT + 10 => [vec![index, index + 6], vec![index], vec![index]],
         0 => [vec![index - 2, index, index + 2], vec![index], vec![index]],
-        _ => [
-            vec![index - 2, index - 1, index, index + 1],
-            vec![index],
-            vec![index],
-        ],
+        _ => [vec![index - 2, index - 1, index, index + 1], vec![index], vec![index]],
     };
     hits.rotate_left(number / 2 % NODE_COUNT);
     hits
@@ -129,15 +124,11 @@ fn corrupt(
         let disk = &*cluster.disk(node);
         let is_corrupt = |(name, range): &(File, Range<usize>)| {
             let sectors = range.start / SECTOR_SIZE..range.end.div_ceil(SECTOR_SIZE);
-            let mut bad = disk
-                .unreadable
-                .range((*name, sectors.start)..(*name, sectors.end));
+            let mut bad = disk.unreadable.range((*name, sectors.start)..(*name, sectors.end));
             bad.next().is_some()
                 || was.files[name][range.clone()] != disk.files[name][range.clone()]
         };
-        let damaged = before
-            .values()
-            .filter(|block| block.places.iter().all(is_corrupt));
+        let damaged = before.values().filter(|block| block.places.iter().all(is_corrupt));
         damaged.flat_map(|block| block.offsets.clone()).collect()
     })
 }
@@ -146,9 +137,7 @@ fn corrupt(
 /// replicas, while serving all others.
 fn check(cluster: &mut CheckedCluster, index: u64, damaged: &[BTreeSet<u64>; NODE_COUNT]) {
     assert!(cluster.append(b"after"), "appends do not continue");
-    let lost = damaged[1..]
-        .iter()
-        .fold(damaged[0].clone(), |lost, damaged| &lost & damaged);
+    let lost = damaged[1..].iter().fold(damaged[0].clone(), |lost, damaged| &lost & damaged);
     assert!(!lost.is_empty(), "no record was lost on all replicas");
     // Scrub several times: a node may need a repair itself before it can serve a peer's repair.
     for _ in 0..4 {
@@ -193,9 +182,7 @@ fn reports(alarm: &str, index: u64) -> bool {
 #[test]
 fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
     let base = make_base(0);
-    let known: Vec<_> = (0..NODE_COUNT)
-        .map(|node| blocks(&base.disks[node], node))
-        .collect();
+    let known: Vec<_> = (0..NODE_COUNT).map(|node| blocks(&base.disks[node], node)).collect();
     // Use blocks that are only in segments. Journal damage can also lose votes; other tests cover
     // that.
     let is_in_segments = |index: &&u64| {
@@ -207,11 +194,7 @@ fn records_lost_on_all_replicas_are_refused_and_the_rest_is_readable() {
         known.iter().all(has)
     };
     let indexes: Vec<u64> = known[0].keys().filter(is_in_segments).copied().collect();
-    assert!(
-        indexes.len() > 30,
-        "only {} blocks have left the journal",
-        indexes.len()
-    );
+    assert!(indexes.len() > 30, "only {} blocks have left the journal", indexes.len());
     for (number, index) in indexes[6..].iter().step_by(5).enumerate() {
         let damage = DAMAGES[number % DAMAGES.len()];
         let is_in_use = number / DAMAGES.len() % 2 == 1;

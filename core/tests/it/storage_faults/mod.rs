@@ -134,15 +134,10 @@ fn make_base(seed: u64) -> (Base, Vec<Disk>) {
 
 /// Every sector of every file of `kind`, except trailing all-zero sectors.
 fn places(disk: &Disk, kind: Kind) -> Vec<(File, usize)> {
-    let files = disk
-        .files
-        .iter()
-        .filter(|(name, _)| Kind::of(**name) == kind);
+    let files = disk.files.iter().filter(|(name, _)| Kind::of(**name) == kind);
     let sectors = files.flat_map(|(name, file)| {
-        let used = file
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last / SECTOR_SIZE + 1);
+        let used =
+            file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last / SECTOR_SIZE + 1);
         (0..used).map(|sector| (*name, sector))
     });
     sectors.collect()
@@ -203,9 +198,7 @@ fn targets_exist(base: &Base, damage: Damage, hits: &[Hit]) -> bool {
     };
     match damage {
         Damage::DeletedPair => hits.iter().all(is_pair),
-        Damage::DeletedAll => hits
-            .iter()
-            .all(|(_, name, _)| Kind::of(*name) == Kind::Segment),
+        Damage::DeletedAll => hits.iter().all(|(_, name, _)| Kind::of(*name) == Kind::Segment),
         _ => true,
     }
 }
@@ -256,16 +249,11 @@ fn play(base: &Base, old: &[Disk], case: &Case) -> (Outcome, Vec<String>) {
     let mut cluster = CheckedCluster::on(base);
     if case.timing == Timing::Running {
         cluster.start_all();
-        assert!(
-            cluster.append(b"before"),
-            "an append failed before any fault"
-        );
+        assert!(cluster.append(b"before"), "an append failed before any fault");
     }
     let mut is_hit = false;
     for (node, name, sector) in &case.hits {
-        is_hit |= case
-            .damage
-            .apply(cluster.disk(*node), &old[*node], *name, *sector);
+        is_hit |= case.damage.apply(cluster.disk(*node), &old[*node], *name, *sector);
     }
     if !is_hit {
         return (Outcome::Harmless, Vec::new());
@@ -304,14 +292,9 @@ fn check_recovery(was: &Disk, disk: &Disk, node: usize) {
 /// Waits for repairs, and checks that every running node has all records and valid segments. If a
 /// majority lost the log's end, this first accepts the loss; one disk still has every record.
 fn await_repair(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
-    let up: Vec<usize> = (0..NODE_COUNT)
-        .filter(|node| cluster.nodes[*node].is_running())
-        .collect();
+    let up: Vec<usize> = (0..NODE_COUNT).filter(|node| cluster.nodes[*node].is_running()).collect();
     let has_refused = |cluster: &CheckedCluster| !cluster.refusals().is_empty();
-    assert!(
-        up.len() == NODE_COUNT || has_refused(cluster),
-        "a node stopped without an error"
-    );
+    assert!(up.len() == NODE_COUNT || has_refused(cluster), "a node stopped without an error");
     if up.len() < 2 {
         return Outcome::Refused;
     }
@@ -322,20 +305,14 @@ fn await_repair(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
             return Outcome::Refused;
         }
         cluster.accept_loss();
-        assert!(
-            cluster.append(b"after"),
-            "an append fails after accepting the loss"
-        );
+        assert!(cluster.append(b"after"), "an append fails after accepting the loss");
         is_accepted = true;
     }
     let mut found = cluster.damaged_start_count;
     for node in up {
         // A node that its peers reject receives neither blocks nor state reports.
         let is_whole = eventually(cluster, |cluster| cluster.serves_all(node));
-        assert!(
-            is_whole || has_refused(cluster),
-            "node {node} lacks records"
-        );
+        assert!(is_whole || has_refused(cluster), "node {node} lacks records");
         let is_sure = eventually(cluster, |cluster| !has_alarm(cluster, node, "is unsure"));
         assert!(
             is_sure || has_refused(cluster),
@@ -349,10 +326,7 @@ fn await_repair(cluster: &mut CheckedCluster, loses_ends: bool) -> Outcome {
         // Scrub again: an incomplete repair only shows when the rebuilt file is read.
         let (found_count, healed_count) = cluster.scrub(node).expect("the node runs");
         let alarms = cluster.alarms(node);
-        assert_eq!(
-            found_count, healed_count,
-            "node {node} has unrepaired damage: {alarms:?}"
-        );
+        assert_eq!(found_count, healed_count, "node {node} has unrepaired damage: {alarms:?}");
         let is_lost = |alarm: &String| LOST.iter().any(|text| alarm.contains(text));
         assert!(!alarms.iter().any(is_lost), "node {node}: {alarms:?}");
         found += found_count;
@@ -396,10 +370,7 @@ fn check_refusal(cluster: &mut CheckedCluster, up: &[usize], loses_ends: bool) {
     let mut up = up.iter();
     let is_explained = up
         .any(|node| has_alarm(cluster, *node, "is unsure") || has_alarm(cluster, *node, "refuses"));
-    assert!(
-        (has_refused || loses_ends) && is_explained,
-        "appends fail without a reported reason"
-    );
+    assert!((has_refused || loses_ends) && is_explained, "appends fail without a reported reason");
 }
 
 /// Checks that all segments covered by the journal's checkpoint are valid.
@@ -408,10 +379,7 @@ fn audit(disk: &Disk, node: usize) {
     let Ok(found) = disk.recover(node) else {
         return;
     };
-    let Some(checkpoint) = found
-        .groups
-        .get(&GROUP)
-        .and_then(|group| group.checkpoint.as_ref())
+    let Some(checkpoint) = found.groups.get(&GROUP).and_then(|group| group.checkpoint.as_ref())
     else {
         return;
     };
@@ -436,10 +404,7 @@ fn audit(disk: &Disk, node: usize) {
             Ok(Ok(header)) => End::Sealed(header.previous_size),
             _ => End::Unknown,
         };
-        let size = disk
-            .files
-            .get(&File::Segment(GROUP, number))
-            .map_or(0, |file| file.len());
+        let size = disk.files.get(&File::Segment(GROUP, number)).map_or(0, |file| file.len());
         let read = Box::new(move |position: u64, size: usize| {
             disk.read(File::Segment(GROUP, number), position, size)
         });
@@ -513,16 +478,8 @@ fn every_storage_fault_is_harmless_repaired_or_refused() {
         "{count} cases of seeds {first}..{end}: {} harmless, {repaired} repaired, {refused} refused",
         sum(Outcome::Harmless)
     );
-    assert!(
-        wrong.is_empty(),
-        "{} wrong:\n{}",
-        wrong.len(),
-        wrong.join("\n")
-    );
-    assert!(
-        repaired > 0 && refused > 0,
-        "the matrix lacks repaired or refused cases"
-    );
+    assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(repaired > 0 && refused > 0, "the matrix lacks repaired or refused cases");
 }
 
 #[test]

@@ -44,13 +44,7 @@ impl Fixture {
         // The witness learns the durable LSNs with the next heartbeat.
         cluster.run(100);
         cluster.control_only = None;
-        Self {
-            cluster,
-            leader,
-            witness,
-            neighbour,
-            before,
-        }
+        Self { cluster, leader, witness, neighbour, before }
     }
 
     /// Restarts the neighbour on its old disk, without the last records.
@@ -93,10 +87,7 @@ fn a_rolled_back_node_does_not_help_elect_a_leader_that_lacks_its_records() {
             fixture.cluster.start_nodes(&[fixture.neighbour]);
         }
         fixture.cluster.inbound_only = None;
-        assert!(
-            !fixture.cluster.append(b"early"),
-            "a leader was elected without the last records"
-        );
+        assert!(!fixture.cluster.append(b"early"), "a leader was elected without the last records");
         assert!(fixture.is_unsure());
         // The old leader returns with the only copy of the last records.
         fixture.cluster.start_nodes(&[fixture.leader]);

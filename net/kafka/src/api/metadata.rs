@@ -67,9 +67,7 @@ pub(crate) async fn metadata(
         let (name, id) = topic.fields();
         // A name can be null from version 12 on.
         let name = (id.is_nil() || version < 12).then(|| text(name));
-        let failed = MetadataResponseTopic::default()
-            .with_name(name)
-            .with_topic_id(id);
+        let failed = MetadataResponseTopic::default().with_name(name).with_topic_id(id);
         let found = describe_topic(cluster, &view, user, &topic, request.wants_topic_operations);
         let found = found.await.unwrap_or_else(|mut code| {
             let is_unknown = matches!(code, Code::UnknownTopicOrPartition | Code::UnknownTopicId);
@@ -137,11 +135,8 @@ async fn create_missing(
         && let Some(name) = missing.find(is_allowed)
     {
         let logs = partitions.clone().map(|index| log_name(name, index));
-        let create = async |client: Client| {
-            client
-                .create_logs(logs.clone(), LogOptions::default())
-                .await
-        };
+        let create =
+            async |client: Client| client.create_logs(logs.clone(), LogOptions::default()).await;
         if user.act(cluster.client(), create).await.is_err() {
             // Another listener may have been first. Otherwise the client asks again.
             return cluster.refresh().await;
@@ -214,12 +209,7 @@ pub(crate) fn describe_partition(
     let leader = state.and_then(|it| it.leader);
     let replicas = log.listed_replicas(leader);
     let select = |is_wanted: &dyn Fn(NodeId) -> bool| {
-        replicas
-            .iter()
-            .copied()
-            .filter(|it| is_wanted(*it))
-            .map(broker_id)
-            .collect()
+        replicas.iter().copied().filter(|it| is_wanted(*it)).map(broker_id).collect()
     };
     let is_online = |node| is_up(&view.status, node);
     let epoch = epochs::leader_epoch(topology, log, state.map_or(0, |it| it.term));

@@ -53,22 +53,16 @@ pub(crate) async fn list_offsets(
     for (name, partitions) in topics {
         let find = async |log: &str, time| match time {
             ..LATEST_TIERED => Err(Code::UnsupportedVersion),
-            EARLIEST_LOCAL | LATEST_TIERED => find_boundary(cluster, log, time, &archived)
-                .await
-                .map_err(code_of),
-            LATEST | HIGHEST_TIMESTAMP | 0.. if is_committed_only => {
-                find_stable(cluster, budget, log, time)
-                    .await
-                    .map_err(code_of)
+            EARLIEST_LOCAL | LATEST_TIERED => {
+                find_boundary(cluster, log, time, &archived).await.map_err(code_of)
             }
-            _ => find_offset(cluster, budget, log, time)
-                .await
-                .map_err(code_of),
+            LATEST | HIGHEST_TIMESTAMP | 0.. if is_committed_only => {
+                find_stable(cluster, budget, log, time).await.map_err(code_of)
+            }
+            _ => find_offset(cluster, budget, log, time).await.map_err(code_of),
         };
         let allowed = user.check_offsets(&name);
-        let results = cluster
-            .on_partitions(allowed, &name, partitions, find)
-            .await;
+        let results = cluster.on_partitions(allowed, &name, partitions, find).await;
         let partitions = results.into_iter().map(|(index, found)| {
             let mut it = ListOffsetsPartitionResponse::default().with_error_code(code(&found));
             if let Ok(Some((offset, time))) = found {
@@ -80,9 +74,7 @@ pub(crate) async fn list_offsets(
             it.with_partition_index(index)
         });
         let topic = ListOffsetsTopicResponse::default().with_name(text(&name));
-        response
-            .topics
-            .push(topic.with_partitions(partitions.collect()));
+        response.topics.push(topic.with_partitions(partitions.collect()));
     }
     response
 }
@@ -98,9 +90,7 @@ pub(crate) async fn epoch_ends(
         let partition = Partition::find(cluster.client(), log).map_err(code_of)?;
         let log = cluster.log_of_group(partition.id).await;
         let log = log.ok_or(Code::NotLeaderOrFollower)?;
-        let cut = cluster
-            .check_epochs((partition.id, &log), (known, epoch), asked_at)
-            .await?;
+        let cut = cluster.check_epochs((partition.id, &log), (known, epoch), asked_at).await?;
         let end = partition.end().await.map_err(code_of)?;
         let Some((epoch, offset)) = cut else {
             return Ok((epoch >= 0).then_some((epoch, end)));
@@ -116,9 +106,7 @@ pub(crate) async fn epoch_ends(
             true => Ok(()),
             false => user.check_offsets(&name),
         };
-        let results = cluster
-            .on_partitions(allowed, &name, partitions, find)
-            .await;
+        let results = cluster.on_partitions(allowed, &name, partitions, find).await;
         let partitions = results.into_iter().map(|(index, found)| {
             let mut it = EpochEndOffset::default().with_error_code(code(&found));
             if let Ok(Some((epoch, end))) = found {
@@ -139,15 +127,10 @@ async fn find_stable(
     log: &str,
     time: i64,
 ) -> Result<Found, FetchError> {
-    let end = Partition::find(cluster.client(), log)?
-        .ends()
-        .await?
-        .stable_end;
+    let end = Partition::find(cluster.client(), log)?.ends().await?.stable_end;
     Ok(match time {
         LATEST => Some((end, None)),
-        _ => find_offset(cluster, budget, log, time)
-            .await?
-            .filter(|it| it.0 < end),
+        _ => find_offset(cluster, budget, log, time).await?.filter(|it| it.0 < end),
     })
 }
 
@@ -176,13 +159,8 @@ async fn find_boundary(
 ) -> Result<Found, FetchError> {
     let (start, mut part) = (Partition::find(cluster.client(), log)?.start().await?, None);
     if cluster.topology().archive.is_some() {
-        let parts = parts
-            .get_or_try_init(|| cluster.client().archived_parts())
-            .await;
-        part = parts
-            .or(Err(FetchError::TimedOut))?
-            .get(log)
-            .filter(|it| it.end > start);
+        let parts = parts.get_or_try_init(|| cluster.client().archived_parts()).await;
+        part = parts.or(Err(FetchError::TimedOut))?.get(log).filter(|it| it.end > start);
     }
     let offset = match time {
         EARLIEST_LOCAL => Some(part.map_or(start, |it| it.local_start)),
@@ -217,10 +195,7 @@ async fn find_time(
 /// step until no record is that much later, and then halves it.
 async fn find_highest_time(budget: &Budget, partition: Partition<'_>) -> Result<Found, FetchError> {
     let end = partition.end().await?;
-    let start = partition
-        .timestamp_at(end.saturating_sub(1))
-        .await
-        .unwrap_or(None);
+    let start = partition.timestamp_at(end.saturating_sub(1)).await.unwrap_or(None);
     let mut best = find_time(budget, partition, start.unwrap_or(0).max(0)).await?;
     let (mut step, mut is_growing) = (1_i64, true);
     while step > 0
@@ -231,11 +206,7 @@ async fn find_highest_time(budget: &Budget, partition: Partition<'_>) -> Result<
             None => None,
         };
         is_growing &= later.is_some();
-        step = if is_growing {
-            step.saturating_mul(2)
-        } else {
-            step / 2
-        };
+        step = if is_growing { step.saturating_mul(2) } else { step / 2 };
         best = later.or(best);
     }
     Ok(best)
@@ -261,18 +232,14 @@ pub(crate) async fn delete_records(
     let mut response = DeleteRecordsResponse::default();
     for (name, partitions) in topics {
         let writable = cluster.check_writable(&name).map_err(|it| it.0);
-        let mut allowed = user
-            .check(Operation::Delete, Kind::Topic, &name)
-            .and(writable);
+        let mut allowed = user.check(Operation::Delete, Kind::Topic, &name).and(writable);
         if allowed.is_ok()
             && let Ok(first) = cluster.partition(&name, 0).await
             && settings::only_compacts(&settings::of(&first))
         {
             allowed = Err(Code::PolicyViolation);
         }
-        let results = cluster
-            .on_partitions(allowed, &name, partitions, trim)
-            .await;
+        let results = cluster.on_partitions(allowed, &name, partitions, trim).await;
         let partitions = results.into_iter().map(|(index, start)| {
             DeleteRecordsPartitionResult::default()
                 .with_partition_index(index)
@@ -280,9 +247,7 @@ pub(crate) async fn delete_records(
                 .with_low_watermark(start.map_or(-1, u64::cast_signed))
         });
         let topic = DeleteRecordsTopicResult::default().with_name(text(&name));
-        response
-            .topics
-            .push(topic.with_partitions(partitions.collect()));
+        response.topics.push(topic.with_partitions(partitions.collect()));
     }
     response
 }

@@ -81,9 +81,7 @@ pub(crate) async fn metadata_with_view(
     let mut log = None;
     match request.topics.take() {
         None => {
-            log = cluster
-                .viewed_log(OFFSETS_TOPIC)
-                .filter(|_| user.on_view(Operation::Describe))
+            log = cluster.viewed_log(OFFSETS_TOPIC).filter(|_| user.on_view(Operation::Describe))
         }
         Some(topics) => {
             let others = request.topics.insert(Vec::new());
@@ -125,13 +123,7 @@ pub(crate) async fn list_offsets_with_view(
     let is_view = |it: &(String, _)| it.0 == OFFSETS_TOPIC;
     let log = match topics.iter().find(|it| is_view(it)) {
         Some((name, _)) => {
-            find_viewed_log(
-                cluster,
-                user,
-                Operation::Describe,
-                &TopicRef::Name(name.clone()),
-            )
-            .await
+            find_viewed_log(cluster, user, Operation::Describe, &TopicRef::Name(name.clone())).await
         }
         None => None,
     };
@@ -325,14 +317,8 @@ async fn read_view(
     }
     let (mut records, needs_one) = (Slices::default(), true);
     let last_end = scan.messages.last().map_or(from, |it| it.offset + 1);
-    let format = batch::Format {
-        leader_epoch: NO_EPOCH,
-        ..batch::Format::default()
-    };
-    let (part, limit) = (
-        Part::Messages(scan.messages),
-        batch::Limit { size, needs_one },
-    );
+    let format = batch::Format { leader_epoch: NO_EPOCH, ..batch::Format::default() };
+    let (part, limit) = (Part::Messages(scan.messages), batch::Limit { size, needs_one });
     if batch::append(&part, from, limit, format, &mut records) == last_end && last_end < scan.next {
         batch::skip(scan.next - 1, format, &mut records);
     }

@@ -118,9 +118,7 @@ pub(crate) fn move_to_dirs(
             return Err(Code::LogDirNotFound);
         }
         let group = cluster.client().log_id(&log_name(topic, index));
-        let log = topology
-            .logs
-            .get(&group.ok_or(Code::UnknownTopicOrPartition)?);
+        let log = topology.logs.get(&group.ok_or(Code::UnknownTopicOrPartition)?);
         let held = log.filter(|it| it.holders.contains(&cluster.node()));
         held.map(drop).ok_or(Code::ReplicaNotAvailable)
     };
@@ -133,9 +131,7 @@ pub(crate) fn move_to_dirs(
                     .with_error_code(code(&check(&dir, &name, index)))
             });
             let topic = AlterReplicaLogDirTopicResult::default().with_topic_name(text(&name));
-            response
-                .results
-                .push(topic.with_partitions(partitions.collect()));
+            response.results.push(topic.with_partitions(partitions.collect()));
         }
     }
     response
@@ -151,12 +147,8 @@ pub(crate) async fn reassign(
 ) -> AlterPartitionReassignmentsResponse {
     let mut response = AlterPartitionReassignmentsResponse::default()
         .with_allow_replication_factor_change(may_resize);
-    let allowed = async {
-        user.check_cluster(Operation::Alter)
-            .map(|()| cluster.catch_up())?
-            .await
-    }
-    .await;
+    let allowed =
+        async { user.check_cluster(Operation::Alter).map(|()| cluster.catch_up())?.await }.await;
     (response.error_code, response.error_message) = status(&allowed);
     if allowed.is_err() {
         return response;
@@ -167,9 +159,7 @@ pub(crate) async fn reassign(
             let name = log_name(topic, *index);
             let checked =
                 check_reassignment(cluster, topic, *index, brokers.as_deref(), may_resize);
-            let result = checked
-                .await
-                .map(|nodes| drop(passed.insert(name.clone(), nodes)));
+            let result = checked.await.map(|nodes| drop(passed.insert(name.clone(), nodes)));
             results.insert(name, result);
         }
     }
@@ -179,11 +169,7 @@ pub(crate) async fn reassign(
         let names = batch.iter().map(|it| it.0.clone());
         let change = Change::Reassign(batch.iter().cloned().collect());
         let apply = async |client: Client| client.apply(&change).await;
-        match user
-            .act(cluster.client(), apply)
-            .await
-            .map_err(reassignment_error)
-        {
+        match user.act(cluster.client(), apply).await.map_err(reassignment_error) {
             Ok(accepted) => drop(cluster.await_topology(accepted.revision).await),
             Err(error) => results.extend(names.map(|it| (it, Err(error.clone())))),
         }
@@ -195,9 +181,7 @@ pub(crate) async fn reassign(
             it
         });
         let topic = ReassignableTopicResponse::default().with_name(text(&name));
-        response
-            .responses
-            .push(topic.with_partitions(partitions.collect()));
+        response.responses.push(topic.with_partitions(partitions.collect()));
     }
     response
 }
@@ -215,11 +199,7 @@ async fn check_reassignment(
     let Some(brokers) = brokers else {
         let cause = "the partition is not being reassigned; `ringwood op cancel` stops other moves";
         let none = || Error::new(Code::NoReassignmentInProgress, cause);
-        return log
-            .reassignment
-            .as_ref()
-            .map(|_| Vec::new())
-            .ok_or_else(none);
+        return log.reassignment.as_ref().map(|_| Vec::new()).ok_or_else(none);
     };
     let (nodes, target) = (cluster.nodes_of(brokers)?, log.reassignment.as_ref());
     let factor = target.map_or(log.declared_replicas(None).len(), |it| it.to.len());
@@ -245,11 +225,7 @@ pub(crate) async fn list_reassignments(
         // The voters change once the new holders have created their replicas.
         let has_new_voters = log.settled.epoch < log.epoch;
         let (all, old, new) = match &log.reassignment {
-            Some(it) => (
-                log.listed_replicas(None),
-                &log.declared_replicas(None),
-                &it.to,
-            ),
+            Some(it) => (log.listed_replicas(None), &log.declared_replicas(None), &it.to),
             None if has_new_voters => (log.holders.clone(), &log.holders, &log.voters),
             None if log.holders != log.voters => (log.holders.clone(), &log.voters, &log.holders),
             None => return None,
@@ -283,20 +259,11 @@ async fn elect_preferred(
     let leader = status.logs.get(&id).and_then(|it| it.leader);
     let preferred = log.assigned.iter().find(|it| log.voters.contains(it));
     let preferred = preferred.filter(|it| Some(**it) != leader);
-    let (preferred, topology) = (
-        *preferred.ok_or(Code::ElectionNotNeeded)?,
-        cluster.topology(),
-    );
+    let (preferred, topology) = (*preferred.ok_or(Code::ElectionNotNeeded)?, cluster.topology());
     let name = topology.name_of(preferred);
     let is_elected = is_up(status, preferred)
-        && cluster
-            .client()
-            .transfer_leadership(&log.name, name)
-            .await
-            .is_ok();
-    is_elected
-        .then_some(())
-        .ok_or(Code::PreferredLeaderNotAvailable)
+        && cluster.client().transfer_leadership(&log.name, name).await.is_ok();
+    is_elected.then_some(()).ok_or(Code::PreferredLeaderNotAvailable)
 }
 
 /// No election is unclean. A request for the preferred leaders of all partitions also evens out the
@@ -307,10 +274,8 @@ pub(crate) async fn elect_leaders(
     is_unclean: bool,
     selection: Selection,
 ) -> ElectLeadersResponse {
-    let (mut response, allowed) = (
-        ElectLeadersResponse::default(),
-        user.check_cluster(Operation::Alter),
-    );
+    let (mut response, allowed) =
+        (ElectLeadersResponse::default(), user.check_cluster(Operation::Alter));
     if selection.is_none() && allowed.is_ok() && !is_unclean {
         let _ = cluster.client().balance_leaders().await;
     }
@@ -331,11 +296,9 @@ pub(crate) async fn elect_leaders(
                 Ok(_) => Err(Code::PreferredLeaderNotAvailable),
             };
             let result = PartitionResult::default().with_partition_id(index);
-            topic.partition_result.push(
-                result
-                    .with_error_code(code(&elected))
-                    .with_error_message(None),
-            );
+            topic
+                .partition_result
+                .push(result.with_error_code(code(&elected)).with_error_message(None));
         }
         response.replica_election_results.push(topic);
     }

@@ -59,11 +59,7 @@ pub(crate) async fn create_topics(
         };
         let (error_code, error_message) = status(&created);
         let result = created.unwrap_or_default().with_name(text(&topic.name));
-        response.topics.push(
-            result
-                .with_error_code(error_code)
-                .with_error_message(error_message),
-        );
+        response.topics.push(result.with_error_code(error_code).with_error_message(error_message));
     }
     response
 }
@@ -82,10 +78,7 @@ async fn create_topic(
             let cause = "an assignment excludes a partition count and a replication factor";
             return Err(Error::new(Code::InvalidRequest, cause));
         }
-        Some((_, first)) => (
-            topic.assignments.len() as i32,
-            cluster.nodes_of(first)?.len() as i16,
-        ),
+        Some((_, first)) => (topic.assignments.len() as i32, cluster.nodes_of(first)?.len() as i16),
         None if topic.partitions == i32::from(DEFAULT) => {
             (options.partitions.into(), topic.replicas)
         }
@@ -97,36 +90,24 @@ async fn create_topic(
     let replicas = replicas.transpose()?;
     let change = planner.create(&topic.name, count, replicas, &settings)?;
     check_vacant(cluster.client(), &topic.name, 0..count)?;
-    let change = assign(
-        cluster,
-        change,
-        topic,
-        count as usize,
-        factor.unsigned_abs().into(),
-    )?;
+    let change = assign(cluster, change, topic, count as usize, factor.unsigned_abs().into())?;
     cluster.change(user, &change, is_dry_run).await?;
 
     let result = CreatableTopicResult::default().with_topic_id(cluster.topic_id(&topic.name));
     if !user.on_topic(Operation::DescribeConfigs, &topic.name) {
         return Ok(result.with_topic_config_error_code(Code::TopicAuthorizationFailed.code()));
     }
-    let created = cluster
-        .partition(&topic.name, 0)
-        .await
-        .ok()
-        .filter(|_| !is_dry_run);
+    let created = cluster.partition(&topic.name, 0).await.ok().filter(|_| !is_dry_run);
     let (voter_count, has_spare) = created
         .map(|it| (it.voters.len(), it.has_spare))
         .or(replicas.map(|it| (it.count, it.has_spare)))
         .unwrap_or((planner.default_replicas(), false));
-    let configs = topic_entries(&settings, voter_count, has_spare)
-        .into_iter()
-        .map(|it| {
-            CreatableTopicConfigs::default()
-                .with_name(it.name)
-                .with_value(it.value)
-                .with_config_source(it.config_source)
-        });
+    let configs = topic_entries(&settings, voter_count, has_spare).into_iter().map(|it| {
+        CreatableTopicConfigs::default()
+            .with_name(it.name)
+            .with_value(it.value)
+            .with_config_source(it.config_source)
+    });
     Ok(result
         .with_num_partitions(count)
         .with_replication_factor(replication_factor(voter_count, has_spare) as i16)
@@ -152,15 +133,11 @@ fn assign(
             "the assignment must list each of the {count} new partitions once"
         ));
     } else if assignments.iter().any(|it| it.1.len() != factor) {
-        return invalid(format!(
-            "each partition must have {factor} replicas, as the first has"
-        ));
+        return invalid(format!("each partition must have {factor} replicas, as the first has"));
     }
     let count_max = ASSIGNMENTS_SIZE_MAX / (topic.name.len() + INDEX_SIZE + factor * NODE_SIZE);
     if count > count_max {
-        return invalid(format!(
-            "one request can assign only {count_max} such partitions"
-        ));
+        return invalid(format!("one request can assign only {count_max} such partitions"));
     }
     let nodes = assignments.iter().map(|it| cluster.nodes_of(&it.1));
     let (nodes, topology) = (nodes.collect::<Result<_, _>>()?, cluster.topology());
@@ -227,9 +204,7 @@ pub(crate) async fn delete_topics(
             user.check_topic(Operation::Delete, &name)?;
             cluster.check_writable(&name)?;
             (result.name, result.topic_id) = (Some(text(&name)), cluster.topic_id(&name));
-            cluster
-                .change(user, &Change::DeleteLogs(cluster.logs_of(&name)?), false)
-                .await
+            cluster.change(user, &Change::DeleteLogs(cluster.logs_of(&name)?), false).await
         };
         let deleted = deleted.await;
         (result.error_code, result.error_message) = status(&deleted);

@@ -114,14 +114,8 @@ impl Budget {
 
     /// Whether a share that stalled connections can hold is nearly used up.
     pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
-        [
-            &self.requests,
-            &self.replies,
-            &self.records,
-            &self.large_records,
-            &self.small_records,
-        ]
-        .iter()
-        .any(|pool| pool.free(owner) < pool.owner_limit / 4)
+        [&self.requests, &self.replies, &self.records, &self.large_records, &self.small_records]
+            .iter()
+            .any(|pool| pool.free(owner) < pool.owner_limit / 4)
     }
 }

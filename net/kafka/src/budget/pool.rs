@@ -64,12 +64,7 @@ impl Drop for Place<'_> {
 
 impl Pool {
     pub(crate) fn new(limit: usize, owner_limit: usize) -> Arc<Self> {
-        Arc::new(Self {
-            limit,
-            owner_limit,
-            usage: Mutex::default(),
-            released: Arc::default(),
-        })
+        Arc::new(Self { limit, owner_limit, usage: Mutex::default(), released: Arc::default() })
     }
 
     pub(crate) fn free(&self, owner: &Owner) -> usize {
@@ -122,9 +117,7 @@ impl Pool {
             let usage = &mut *lock(&self.usage);
             (usage.total < self.limit).then_some(())?;
             let (by_owner, limit) = (&usage.by_owner, Some(&self.owner_limit));
-            let next = usage
-                .line
-                .pop(|_, (owner, _)| by_owner.get(owner) < limit)?;
+            let next = usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)?;
             usage.turn_count += 1;
             Some(next)
         };
@@ -135,11 +128,7 @@ impl Pool {
 
     /// Never waits.
     pub(crate) fn charge(self: &Arc<Self>, owner: &Owner, size: usize) -> Charge {
-        let mut charge = Charge {
-            pool: Arc::clone(self),
-            owner: owner.clone(),
-            size: 0,
-        };
+        let mut charge = Charge { pool: Arc::clone(self), owner: owner.clone(), size: 0 };
         charge.set(size);
         charge
     }
@@ -200,32 +189,18 @@ mod tests {
     #[test]
     fn turns_go_in_order_but_pass_an_owner_at_its_limit() {
         let pool = Pool::new(100, 50);
-        let [alice, bob, nobody] = [
-            Owner::User("alice".into()),
-            Owner::User("bob".into()),
-            Owner::Anonymous,
-        ];
+        let [alice, bob, nobody] =
+            [Owner::User("alice".into()), Owner::User("bob".into()), Owner::Anonymous];
         let held = [&alice, &nobody].map(|it| pool.charge(it, 50));
         let mut turns = [(1, &alice), (2, &bob), (3, &bob), (4, &nobody)].map(|(reader, owner)| {
             let (size, is_at_end) = (50, false);
-            Box::pin(pool.take_turn(
-                Claim {
-                    reader,
-                    size,
-                    is_at_end,
-                },
-                owner,
-            ))
+            Box::pin(pool.take_turn(Claim { reader, size, is_at_end }, owner))
         });
         assert!(turns.iter_mut().all(|it| it.now_or_never().is_none()));
         let [of_alice, mut last] = held;
         for at in 1..4 {
             drop(last);
-            assert!(
-                turns[at + 1..]
-                    .iter_mut()
-                    .all(|it| it.now_or_never().is_none())
-            );
+            assert!(turns[at + 1..].iter_mut().all(|it| it.now_or_never().is_none()));
             last = turns[at].as_mut().now_or_never().unwrap();
         }
         drop(of_alice);

@@ -137,16 +137,7 @@ mod tests {
         let (budget, owner) = (Budget::new(0), Owner::Anonymous);
         let turn = |reader, is_probed| {
             let (size, is_at_end) = (MIB, false);
-            budget.turn(
-                Claim {
-                    reader,
-                    size,
-                    is_at_end,
-                },
-                &owner,
-                false,
-                is_probed,
-            )
+            budget.turn(Claim { reader, size, is_at_end }, &owner, false, is_probed)
         };
         let mut stalled = budget.records.charge(&owner, 64 * MIB);
         let start = Instant::now();

@@ -60,10 +60,7 @@ impl Cluster {
         match overview.problem {
             Some(problem) => Err(Error::new(Code::RequestTimedOut, problem)),
             None if self.await_topology(overview.revision).await => Ok(()),
-            None => Err(Error::new(
-                Code::RequestTimedOut,
-                "this node lags behind the catalog",
-            )),
+            None => Err(Error::new(Code::RequestTimedOut, "this node lags behind the catalog")),
         }
     }
 
@@ -71,20 +68,15 @@ impl Cluster {
     pub(crate) fn nodes_of(&self, brokers: &[i32]) -> Result<Vec<NodeId>, Error> {
         let invalid = |cause| Error::new(Code::InvalidReplicaAssignment, cause);
         if !(1..=VOTER_COUNT_MAX).contains(&brokers.len()) {
-            return Err(invalid(format!(
-                "a partition has 1 to {VOTER_COUNT_MAX} replicas"
-            )));
+            return Err(invalid(format!("a partition has 1 to {VOTER_COUNT_MAX} replicas")));
         }
         let topology = self.topology();
         let nodes = brokers.iter().enumerate().map(|(at, id)| {
             if brokers[..at].contains(id) {
-                return Err(invalid(format!(
-                    "broker {id} is named twice for one partition"
-                )));
+                return Err(invalid(format!("broker {id} is named twice for one partition")));
             }
             let node = topology.nodes.keys().find(|it| broker_id(**it).0 == *id);
-            node.copied()
-                .ok_or_else(|| invalid(format!("there is no broker {id}")))
+            node.copied().ok_or_else(|| invalid(format!("there is no broker {id}")))
         });
         nodes.collect()
     }

@@ -19,11 +19,7 @@ fn of_records(restores: &[RestorePoint]) -> i32 {
 
 /// The leader epoch in this term. `None` until the catalog knows the epoch and offset of a restore or recovery.
 pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<i32> {
-    let term = if topology.has_leader_epochs() {
-        term
-    } else {
-        0
-    };
+    let term = if topology.has_leader_epochs() { term } else { 0 };
     let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
     (!is_open).then(|| log.leader_epoch(term))
 }
@@ -31,10 +27,7 @@ pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<
 /// Where the log has been cut. To a reader of a deleted log with its name, it was cut at 0.
 fn cuts(log: &Log) -> Vec<RestorePoint> {
     let first = (log.first_epoch > 0).then(|| RestorePoint::new(log.first_epoch, 0));
-    first
-        .into_iter()
-        .chain(log.restores.iter().copied())
-        .collect()
+    first.into_iter().chain(log.restores.iter().copied()).collect()
 }
 
 /// The latest epoch up to `epoch`, and the offset from which its readers may know other records. `None` if

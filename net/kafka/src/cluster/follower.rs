@@ -48,11 +48,7 @@ fn is_within(at: Option<Instant>, time: Duration) -> bool {
 
 impl Follower {
     pub(crate) fn new(client: &Client, counters: &Arc<Counters>) -> Self {
-        Self {
-            client: client.clone(),
-            counters: Arc::clone(counters),
-            by_log: Rc::default(),
-        }
+        Self { client: client.clone(), counters: Arc::clone(counters), by_log: Rc::default() }
     }
 
     fn update(&self, log: GroupId, change: impl FnOnce(&mut Known)) -> Known {

@@ -90,10 +90,8 @@ impl Cluster {
         topic: &str,
         index: i32,
     ) -> Result<(GroupId, Arc<Log>), Code> {
-        let group = self
-            .client
-            .log_id(&log_name(topic, index))
-            .ok_or(Code::UnknownTopicOrPartition)?;
+        let group =
+            self.client.log_id(&log_name(topic, index)).ok_or(Code::UnknownTopicOrPartition)?;
         match self.log_of_group(group).await {
             Some(log) => Ok((group, log)),
             None if self.topology().is_deleted(group) => Err(Code::UnknownTopicOrPartition),
@@ -114,9 +112,7 @@ impl Cluster {
     pub(crate) fn logs_of(&self, topic: &str) -> Result<Vec<String>, Code> {
         let names = (0..).map(|partition| log_name(topic, partition));
         let logs = Vec::from_iter(names.take_while(|log| self.client.log_id(log).is_some()));
-        Some(logs)
-            .filter(|it| !it.is_empty())
-            .ok_or(Code::UnknownTopicOrPartition)
+        Some(logs).filter(|it| !it.is_empty()).ok_or(Code::UnknownTopicOrPartition)
     }
 
     /// Checks a right, and then runs `operation` on each partition's log.
@@ -128,15 +124,12 @@ impl Cluster {
         operation: impl AsyncFn(&str, V) -> Result<T, Code>,
     ) -> Vec<(i32, Result<T, Code>)> {
         if allowed.is_ok() {
-            self.expect_named(partitions.iter().map(|it| log_name(topic, it.0)))
-                .await;
+            self.expect_named(partitions.iter().map(|it| log_name(topic, it.0))).await;
         }
         let run = async |index, value| {
             allowed?;
             let log = log_name(topic, index);
-            let result = self
-                .unless_leaderless(&log, pin!(operation(&log, value)))
-                .await;
+            let result = self.unless_leaderless(&log, pin!(operation(&log, value))).await;
             result.unwrap_or(Err(Code::NotLeaderOrFollower))
         };
         let all = futures_util::stream::iter(partitions).map(|(index, value)| {
@@ -168,10 +161,7 @@ impl Cluster {
     /// catalog has no quorum.
     pub(crate) async fn refresh(&self) {
         let failed_at = &self.refresh_failed_at;
-        if failed_at
-            .get()
-            .is_none_or(|at| at.elapsed() > 5 * CATALOG_TIMEOUT)
-        {
+        if failed_at.get().is_none_or(|at| at.elapsed() > 5 * CATALOG_TIMEOUT) {
             let refreshed = self.within(CATALOG_TIMEOUT, self.client.refresh()).await;
             failed_at.set((refreshed != Some(Ok(()))).then(Instant::now));
         }

@@ -91,11 +91,7 @@ impl<'a> Partition<'a> {
     ) -> Result<Option<u64>, FetchError> {
         match waits_for_archive {
             true => self.client.offset_at_time(self.log, time).await,
-            false => {
-                self.client
-                    .offset_at_time_within(self.log, time, Duration::ZERO)
-                    .await
-            }
+            false => self.client.offset_at_time_within(self.log, time, Duration::ZERO).await,
         }
     }
 

@@ -30,13 +30,8 @@ impl Cluster {
         (id, log): (GroupId, &Log),
         view: &mut Option<View>,
     ) -> Replica {
-        let is_near = |node: &NodeId| {
-            self.shared
-                .racks
-                .borrow()
-                .get(node)
-                .is_some_and(|it| it == rack)
-        };
+        let is_near =
+            |node: &NodeId| self.shared.racks.borrow().get(node).is_some_and(|it| it == rack);
         let near = log.voters.iter().copied().filter(is_near);
         if near.clone().any(|it| it == self.node()) {
             return match self.survey.leader(id) {

@@ -29,14 +29,9 @@ impl Cluster {
             return start;
         }
         let limit = cached.map_or(FIRST_START_TIMEOUT, |_| START_TIMEOUT);
-        let start = timeout(limit, Box::pin(partition.recent_start(end)))
-            .await
-            .ok()
-            .and_then(Result::ok);
-        let (start, mut starts) = (
-            start.or(cached.and_then(|it| it.0)),
-            lock(&self.shared.starts),
-        );
+        let start =
+            timeout(limit, Box::pin(partition.recent_start(end))).await.ok().and_then(Result::ok);
+        let (start, mut starts) = (start.or(cached.and_then(|it| it.0)), lock(&self.shared.starts));
         if starts.len() > GROUP_COUNT_MAX {
             starts.clear();
         }

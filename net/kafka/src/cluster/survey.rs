@@ -55,10 +55,7 @@ struct Sample<T> {
 
 impl<T> Default for Shared<T> {
     fn default() -> Self {
-        Self {
-            latest: watch::Sender::new(None),
-            wanted: Notify::new(),
-        }
+        Self { latest: watch::Sender::new(None), wanted: Notify::new() }
     }
 }
 
@@ -70,11 +67,7 @@ impl<T> Shared<T> {
             let started_at = Instant::now();
             let value = query(previous).await;
             previous = Some(Rc::clone(&value));
-            self.latest.send_replace(Some(Sample {
-                started_at,
-                ended_at: Instant::now(),
-                value,
-            }));
+            self.latest.send_replace(Some(Sample { started_at, ended_at: Instant::now(), value }));
             sleep(SURVEY_INTERVAL.saturating_sub(started_at.elapsed())).await;
         }
     }
@@ -140,10 +133,7 @@ impl Status {
         groups: GroupId,
         has_listener: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let mut partitions = topology
-            .logs
-            .iter()
-            .filter(|it| topic_of(&it.1.name).is_some());
+        let mut partitions = topology.logs.iter().filter(|it| topic_of(&it.1.name).is_some());
         partitions.find(|(id, log)| self.hides_leader(**id, log))?;
         let log = topology.logs.get(&groups)?;
         let leader = self.logs.get(&groups)?.leader?;
@@ -386,10 +376,7 @@ impl Cluster {
             name => format!("{PORT_LEASE_PREFIX}{name}/{}", self.node()),
         };
         loop {
-            match client
-                .acquire_unmanaged_lease(&name, address, BROKER_TTL)
-                .await
-            {
+            match client.acquire_unmanaged_lease(&name, address, BROKER_TTL).await {
                 Ok(_) => {
                     // Once this node is cut off, it can no longer learn the others' addresses.
                     self.survey.leases.wanted.notify_one();
@@ -433,10 +420,7 @@ impl Cluster {
                 _ => previous.unwrap_or_default(),
             }
         };
-        tokio::join!(
-            self.survey.status.run(status),
-            self.survey.leases.run(leases)
-        );
+        tokio::join!(self.survey.status.run(status), self.survey.leases.run(leases));
     }
 
     pub(crate) async fn view(&self) -> View {
@@ -466,11 +450,7 @@ impl Cluster {
         }
         drop(latest);
         // A survey that this node did not answer itself says nothing about the others.
-        let status = self
-            .survey
-            .status
-            .recent()
-            .filter(|it| is_up(it, self.node()));
+        let status = self.survey.status.recent().filter(|it| is_up(it, self.node()));
         let is_leaderless = status.is_some_and(|status| {
             let (group, topology) = (self.client.log_id(log), self.topology());
             let log = group.and_then(|group| topology.logs.get_key_value(&group));

@@ -97,11 +97,7 @@ impl Offsets {
     }
 
     pub(crate) fn of_ends(ends: &Ends) -> Self {
-        Self {
-            first: None,
-            stable_end: ends.stable_end,
-            end: ends.end,
-        }
+        Self { first: None, stable_end: ends.stable_end, end: ends.end }
     }
 
     /// Where a consumer has to wait.
@@ -171,13 +167,7 @@ impl Tails {
         self.by_log.borrow_mut().entry(source).or_insert_with(|| {
             let from = offsets.readable_end(source.isolation);
             tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from, offsets.end));
-            Tail {
-                offsets,
-                from,
-                waiters: Vec::new(),
-                parked: Vec::new(),
-                is_used: false,
-            }
+            Tail { offsets, from, waiters: Vec::new(), parked: Vec::new(), is_used: false }
         });
     }
 
@@ -204,8 +194,7 @@ impl Tails {
     pub(crate) fn park(&self, source: Source, next: u64, alarm: &Rc<Alarm>, number: usize) -> bool {
         let mut by_log = self.by_log.borrow_mut();
         let tail = by_log.get_mut(&source).filter(|it| it.from <= next);
-        tail.map(|it| it.parked.push((Rc::downgrade(alarm), number)))
-            .is_some()
+        tail.map(|it| it.parked.push((Rc::downgrade(alarm), number))).is_some()
     }
 
     /// Waits at the log's `end`, so that it also sees that rise behind an open transaction. Returns whether the
@@ -240,10 +229,8 @@ impl Tails {
 
     /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
     async fn poll(self, log: String, source: Source, mut from: u64, mut end: u64) {
-        let (partition, isolation) = (
-            Partition::new(&self.client, &log, source.log),
-            source.isolation,
-        );
+        let (partition, isolation) =
+            (Partition::new(&self.client, &log, source.log), source.isolation);
         loop {
             let read = pin!(self.next_page(&log, source, from, end));
             let read = self.client.unless_stalled(POLL_TIMEOUT, read).await;

@@ -117,9 +117,7 @@ impl Coordinator {
         let mut is_changed = false;
         let change = self.with(|groups| {
             groups.backlog.add_cut();
-            let epoch = self
-                .cluster
-                .restore_epoch(self.cluster.topology().logs.keys());
+            let epoch = self.cluster.restore_epoch(self.cluster.topology().logs.keys());
             apply(self.cluster.client(), groups, name, edit, epoch).inspect(|()| is_changed = true)
         });
         match change.await {
@@ -164,14 +162,9 @@ async fn edit_log(client: &Client, name: &str, edit: &Edit) -> Result<(), EditEr
     }
     let handover = timeout(HANDOVER_TIMEOUT, async {
         // `campaign` would not report that the catalog has no quorum.
-        let lease = match client
-            .acquire_lease(EDIT_LEASE, "editor", COORDINATOR_TTL)
-            .await
-        {
+        let lease = match client.acquire_lease(EDIT_LEASE, "editor", COORDINATOR_TTL).await {
             Err(LeaseError::Refused(_)) => {
-                client
-                    .campaign(EDIT_LEASE, "editor", COORDINATOR_TTL)
-                    .await?
+                client.campaign(EDIT_LEASE, "editor", COORDINATOR_TTL).await?
             }
             acquired => acquired?,
         };
@@ -191,14 +184,11 @@ async fn edit_log(client: &Client, name: &str, edit: &Edit) -> Result<(), EditEr
 }
 
 async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(), EditError> {
-    client
-        .fence(LOG, token)
-        .await
-        .map_err(|error| match error {
-            // A fence changes no group, so its outcome does not matter.
-            AppendError::Unknown(_) => EditError::Read(FetchError::TimedOut),
-            error => EditError::Append(error),
-        })?;
+    client.fence(LOG, token).await.map_err(|error| match error {
+        // A fence changes no group, so its outcome does not matter.
+        AppendError::Unknown(_) => EditError::Read(FetchError::TimedOut),
+        error => EditError::Append(error),
+    })?;
     let mut groups = store::load(client).await.map_err(EditError::Read)?;
     // It must be below the epoch of any later recovery. Only administrators can read the catalog.
     let restore_epoch = match client.catalog().await {

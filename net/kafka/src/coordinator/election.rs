@@ -62,9 +62,7 @@ impl Coordinator {
             if let Some(log) = client.log_id(LOG)
                 && let Some(next) =
                     status.next_coordinator(&topology, log, |it| survey.has_listener(it))
-                && let Ok(()) = client
-                    .transfer_leadership(LOG, topology.name_of(next))
-                    .await
+                && let Ok(()) = client.transfer_leadership(LOG, topology.name_of(next)).await
             {
                 (self.log).warn(
                     "this node hands over the coordination: it cannot reach a partition's leader",
@@ -161,13 +159,7 @@ impl Coordinator {
         self.cluster.topology().nodes.get(&self.cluster.node())?;
         let mut holders = self.cluster.client().observe(COORDINATOR_LEASE);
         while holders.next().await.ok()?.is_some() {}
-        let delay = match self
-            .cluster
-            .topology()
-            .nodes
-            .get(&self.cluster.node())?
-            .avoids_leading
-        {
+        let delay = match self.cluster.topology().nodes.get(&self.cluster.node())?.avoids_leading {
             true => 2 * STAND_IN_DELAY,
             false if self.cluster.client().log_id(LOG).is_some() => STAND_IN_DELAY,
             false => return self.acquire().await,
@@ -188,12 +180,7 @@ impl Coordinator {
         let mut topology = self.cluster.watch_topology();
         let mut was_willing = false;
         loop {
-            let node = self
-                .cluster
-                .topology()
-                .nodes
-                .get(&self.cluster.node())
-                .cloned();
+            let node = self.cluster.topology().nodes.get(&self.cluster.node()).cloned();
             match node.map(|it| it.avoids_leading) {
                 Some(false) => was_willing = true,
                 Some(true) if !was_willing => {}
@@ -218,9 +205,7 @@ impl Coordinator {
                 continue;
             }
             let reader = reader.get_or_insert_with(|| Reader::new(origin));
-            reader
-                .follow(self.cluster.client(), &self.counters.standby_bytes)
-                .await;
+            reader.follow(self.cluster.client(), &self.counters.standby_bytes).await;
         }
     }
 }

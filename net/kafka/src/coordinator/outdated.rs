@@ -40,10 +40,7 @@ pub(crate) struct Horizon {
 impl Horizon {
     pub(super) fn of(topology: &Topology) -> Self {
         let cuts = topology.logs.values().filter_map(|it| it.restores.last());
-        Self {
-            next_log: topology.next_group,
-            epoch: cuts.map(|it| it.epoch).max().unwrap_or(0),
-        }
+        Self { next_log: topology.next_group, epoch: cuts.map(|it| it.epoch).max().unwrap_or(0) }
     }
 
     /// The offset from which a member may know other records than the log has. With `is_replaced`, the member has
@@ -62,10 +59,7 @@ impl Horizon {
 impl Membership {
     /// Gives the present horizon to the members that have just got their partitions.
     pub(super) fn set_horizons(&mut self, present: Option<Horizon>) {
-        let consumers = self
-            .consumers
-            .iter_mut()
-            .flat_map(|it| it.members.values_mut());
+        let consumers = self.consumers.iter_mut().flat_map(|it| it.members.values_mut());
         let classic = (!self.members.is_empty()).then_some(&mut self.horizon);
         for horizon in consumers.map(|it| &mut it.horizon).chain(classic) {
             *horizon = horizon.or(present);
@@ -87,10 +81,7 @@ impl Membership {
             // Such members keep their partitions through a rebalance, so they must join as new ones.
             None if self.protocol.contains("cooperative") => {
                 let ids = self.members.keys().cloned();
-                let all = Vec::from_iter(ids.map(|member| Identity {
-                    member,
-                    instance: None,
-                }));
+                let all = Vec::from_iter(ids.map(|member| Identity { member, instance: None }));
                 self.leave(&all, now);
             }
             None => self.rebalance(now),
@@ -135,10 +126,7 @@ impl Coordinator {
         let member = group.and_then(|it| Some((it, it.membership.horizon_of(caller)?)));
         let mut must_reassign = false;
         let outdated = commits.iter_mut().filter_map(|(partition, it)| {
-            let log = topology
-                .logs
-                .get(&it.log)
-                .filter(|it| it.record_epoch() > 0)?;
+            let log = topology.logs.get(&it.log).filter(|it| it.record_epoch() > 0)?;
             let epoch = it.leader_epoch.filter(|it| *it > 0);
             if let Some(epoch) = epoch {
                 // A cut whose offset is not known yet applies to it later.
@@ -188,10 +176,7 @@ impl Coordinator {
             let log = topology.logs.get(&it.log)?;
             let cut = cut_below(log, 0, it.offset)?;
             Some(async move {
-                let end = (self
-                    .cluster
-                    .within(END_TIMEOUT, client.end_offset(&log.name)))
-                .await;
+                let end = (self.cluster.within(END_TIMEOUT, client.end_offset(&log.name))).await;
                 if matches!(end, Some(Ok(end)) if end.cast_signed() < it.offset) {
                     it.offset = cut;
                     (self.counters.outdated_commits).fetch_add(1, Ordering::Relaxed);

@@ -18,11 +18,7 @@ pub(super) struct Usage {
 
 impl Default for Usage {
     fn default() -> Self {
-        Self {
-            limit: GROUP_STATE_MAX,
-            total: 0,
-            by_owner: BTreeMap::new(),
-        }
+        Self { limit: GROUP_STATE_MAX, total: 0, by_owner: BTreeMap::new() }
     }
 }
 

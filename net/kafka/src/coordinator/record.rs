@@ -152,10 +152,7 @@ pub(super) fn members(name: &str, group: &Group) -> Vec<Vec<u8>> {
     }
     let packed = pack(&StoredGroup::of(group)).expect("plain data");
     let parts = packed.chunks(RECORD_SIZE_MAX - PART_PREFIX.len());
-    let last = StoredGroup {
-        parts: Some(parts.len()),
-        ..StoredGroup::default()
-    };
+    let last = StoredGroup { parts: Some(parts.len()), ..StoredGroup::default() };
     let parts = parts.map(|part| [PART_PREFIX, part].concat());
     (parts.chain([encode(&Record::Members(name.into(), last))])).collect()
 }
@@ -247,10 +244,10 @@ impl<B: From<Bytes> + Into<Bytes>> StoredMember<B> {
     fn into_member(self) -> Member {
         // The parser's buffers have spare capacity, which would not be charged.
         let shrunk = |bytes: B| Bytes::copy_from_slice(&bytes.into());
-        let protocols = self.protocols.into_iter().map(|(name, metadata)| Protocol {
-            name,
-            metadata: shrunk(metadata),
-        });
+        let protocols = self
+            .protocols
+            .into_iter()
+            .map(|(name, metadata)| Protocol { name, metadata: shrunk(metadata) });
         let profile = Profile {
             instance: self.instance,
             client: self.client,
@@ -267,11 +264,7 @@ impl<B: From<Bytes> + Into<Bytes>> StoredMember<B> {
 
 impl Replay {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            groups: Groups::default(),
-            now,
-            parts: Vec::new(),
-        }
+        Self { groups: Groups::default(), now, parts: Vec::new() }
     }
 
     /// Skips what is not a record, and parts that a failed coordinator has left incomplete.

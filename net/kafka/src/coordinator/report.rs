@@ -90,20 +90,12 @@ fn clients(group: &Membership) -> BTreeMap<String, GroupMember> {
         client: it.client.clone(),
         host: it.host.trim_start_matches('/').into(),
         instance: it.instance.clone(),
-        protocol: if it.protocols.is_empty() {
-            "consumer"
-        } else {
-            "classic"
-        }
-        .into(),
+        protocol: if it.protocols.is_empty() { "consumer" } else { "classic" }.into(),
     };
     let consumers = group.consumers.iter().flat_map(|it| &it.members);
     let consumers = consumers.map(|(id, it)| (id.clone(), member(&it.profile())));
     let classic = group.members.iter();
-    (classic
-        .map(|(id, it)| (id.clone(), member(&it.profile)))
-        .chain(consumers))
-    .collect()
+    (classic.map(|(id, it)| (id.clone(), member(&it.profile))).chain(consumers)).collect()
 }
 
 /// The partitions of each member, by topic.
@@ -111,9 +103,7 @@ fn assignments(group: &Membership) -> Vec<(&String, Named)> {
     let Some(group) = &group.consumers else {
         let members = group.members.iter();
         let assigned = |bytes| assigned_partitions(bytes).unwrap_or_default();
-        return members
-            .map(|(id, it)| (id, assigned(&it.assignment)))
-            .collect();
+        return members.map(|(id, it)| (id, assigned(&it.assignment))).collect();
     };
     let name = group.namer();
     let members = group.members.iter().map(|(id, it)| {

@@ -150,13 +150,7 @@ impl Coordinator {
     }
 
     async fn write_groups(&self, token: u64, mut writer: Writer) -> Result<(), AppendError> {
-        let Coordinator {
-            role,
-            groups,
-            work,
-            stepping,
-            ..
-        } = self;
+        let Coordinator { role, groups, work, stepping, .. } = self;
         let client = self.cluster.client().with_token(token);
         let [mut tick, mut sweep, mut notice] =
             [TICK, SWEEP_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
@@ -166,14 +160,9 @@ impl Coordinator {
         groups.borrow_mut().resume_transactions(Instant::now());
         loop {
             groups.borrow_mut().time = transaction::now();
-            groups
-                .borrow_mut()
-                .on_durable(durable_count, Instant::now());
+            groups.borrow_mut().on_durable(durable_count, Instant::now());
             stepping.notify_one();
-            role.send_replace(Role::Active {
-                token,
-                durable_count,
-            });
+            role.send_replace(Role::Active { token, durable_count });
             if writer.is_idle(&groups.borrow()) {
                 let _ = timeout(TICK, work.notified()).await;
             }
@@ -333,10 +322,7 @@ impl Coordinator {
     fn dates(&self) -> Dates {
         match self.dates.get() {
             Some((dates, at)) => dates.after(clock::now().since(at)),
-            None => Dates {
-                earliest: 0,
-                ..Dates::at(transaction::now().cast_unsigned())
-            },
+            None => Dates { earliest: 0, ..Dates::at(transaction::now().cast_unsigned()) },
         }
     }
 
@@ -393,10 +379,7 @@ impl Coordinator {
         let mut roles = self.role.subscribe();
         loop {
             match *roles.borrow_and_update() {
-                Role::Active {
-                    token,
-                    durable_count,
-                } if token == own_token => {
+                Role::Active { token, durable_count } if token == own_token => {
                     if durable_count >= needed {
                         return result;
                     }
@@ -409,10 +392,7 @@ impl Coordinator {
     }
 
     fn update_horizon(&self) {
-        let (topology, known) = (
-            self.cluster.topology(),
-            &mut self.groups.borrow_mut().horizon,
-        );
+        let (topology, known) = (self.cluster.topology(), &mut self.groups.borrow_mut().horizon);
         known.take_if(|it| it.0 != topology.revision);
         known.get_or_insert_with(|| (topology.revision, Horizon::of(&topology)));
     }

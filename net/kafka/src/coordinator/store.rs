@@ -76,13 +76,7 @@ pub(super) async fn load(client: &Client) -> Result<Groups, FetchError> {
 
 impl Reader {
     pub(super) fn new(origin: Origin) -> Self {
-        Self {
-            origin,
-            replay: Replay::new(Instant::now()),
-            offset: 0,
-            size: 0,
-            following: None,
-        }
+        Self { origin, replay: Replay::new(Instant::now()), offset: 0, size: 0, following: None }
     }
 
     /// Returns the bytes of the records, and adds them to a metric.
@@ -194,12 +188,7 @@ pub(super) async fn append(
 
 impl Writer {
     pub(super) fn new(log_size: usize, end_offset: u64) -> Self {
-        Self {
-            log_size,
-            snapshot_size: 0,
-            end_offset,
-            snapshot: None,
-        }
+        Self { log_size, snapshot_size: 0, end_offset, snapshot: None }
     }
 
     pub(super) fn is_idle(&self, groups: &Groups) -> bool {
@@ -213,10 +202,7 @@ impl Writer {
                 >= self.snapshot_size + SNAPSHOT_DISTANCE_MIN.max(2 * self.snapshot_size)
         {
             self.log_size = 0;
-            self.snapshot = Some(Snapshot {
-                start_offset: self.end_offset,
-                ..Snapshot::default()
-            });
+            self.snapshot = Some(Snapshot { start_offset: self.end_offset, ..Snapshot::default() });
         }
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.advance(groups);

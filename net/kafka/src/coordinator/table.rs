@@ -213,10 +213,7 @@ impl Groups {
     /// After a restore, members may be ahead of their partitions. Once they have joined again, they
     /// continue at the committed offsets.
     pub(super) fn drop_members(&mut self, now: Instant) {
-        let joined = self
-            .by_name
-            .iter()
-            .filter(|(_, it)| it.membership.has_members());
+        let joined = self.by_name.iter().filter(|(_, it)| it.membership.has_members());
         for name in Vec::from_iter(joined.map(|(name, _)| name.clone())) {
             self.change_members(&name, now, |it| {
                 *it = Membership {
@@ -234,11 +231,7 @@ impl Groups {
         let has_room = match self.by_name.get(name) {
             None => (self.usage).allows(user, 0, GROUP_OVERHEAD + name.len() + growth, true),
             Some(group) => {
-                let adopted = if group.owner == *user {
-                    0
-                } else {
-                    group.charged
-                };
+                let adopted = if group.owner == *user { 0 } else { group.charged };
                 growth == 0 || self.usage.allows(user, adopted, growth, false)
             }
         };
@@ -380,9 +373,7 @@ impl Groups {
             groups.edit(name, |group| {
                 (group.used_at, group.idle_since) = (now, None);
                 for (partition, committed) in commits {
-                    group
-                        .offsets
-                        .insert(partition, Committed { time, ..committed });
+                    group.offsets.insert(partition, Committed { time, ..committed });
                 }
             })
         });
@@ -409,11 +400,7 @@ impl Groups {
         self.backlog.add_offsets(name, removed);
         let deleted = BTreeSet::from_iter(partitions.iter().filter(|it| is_free(it)));
         self.drop_pending_offsets(name, |it| deleted.contains(it));
-        let result = |it| {
-            is_free(it)
-                .then_some(())
-                .ok_or(Code::GroupSubscribedToTopic)
-        };
+        let result = |it| is_free(it).then_some(()).ok_or(Code::GroupSubscribedToTopic);
         Ok(partitions.iter().map(result).collect())
     }
 
@@ -469,8 +456,7 @@ impl Groups {
                 group.membership.needs_saving |= !dropped.is_empty() && group.idle_since.is_some();
                 dropped
             });
-            self.backlog
-                .add_offsets(name, dropped.iter().flatten().map(|it| &it.0));
+            self.backlog.add_offsets(name, dropped.iter().flatten().map(|it| &it.0));
             if self.edit(name, |group| group.sweep(sweep)) == Some(true)
                 && !self.transactions.pending_offsets().any(|it| it.0 == name)
             {

@@ -30,9 +30,7 @@ impl Default for Requests {
         let kinds = [ApiKey::Produce, ApiKey::Fetch].map(|it| it as i16);
         Self(Mutex::new(Counts {
             durations: kinds.map(|it| (it, Histogram::default())).into(),
-            errors: kinds
-                .map(|it| ((it, Code::KafkaStorageError.code()), 0))
-                .into(),
+            errors: kinds.map(|it| ((it, Code::KafkaStorageError.code()), 0)).into(),
         }))
     }
 }
@@ -49,25 +47,21 @@ impl Requests {
         histogram.sum_ns += u128::from(nanos);
         if error != 0 {
             let is_named = errors.len() < ERROR_COUNT_MAX || errors.contains_key(&(kind, error));
-            *errors
-                .entry((kind, if is_named { error } else { 0 }))
-                .or_default() += 1;
+            *errors.entry((kind, if is_named { error } else { 0 })).or_default() += 1;
         }
     }
 
     /// By the name of the kind.
     pub fn durations(&self) -> Vec<(String, Histogram)> {
         let all = lock(&self.0).durations.clone().into_iter();
-        all.filter_map(|(kind, it)| Some((name(kind)?, it)))
-            .collect()
+        all.filter_map(|(kind, it)| Some((name(kind)?, it))).collect()
     }
 
     /// By the names of the kind and the error.
     pub fn errors(&self) -> Vec<([String; 2], u64)> {
         let all = lock(&self.0).errors.clone().into_iter();
         let error = |code| Code::try_from_code(code).map_or("Other".into(), |it| format!("{it:?}"));
-        all.filter_map(|((kind, code), count)| Some(([name(kind)?, error(code)], count)))
-            .collect()
+        all.filter_map(|((kind, code), count)| Some(([name(kind)?, error(code)], count))).collect()
     }
 }
 

@@ -55,9 +55,7 @@ impl Proof {
                 return Some("its certificate's CA is no longer trusted");
             }
             (Self::Certificate(it), _) => {
-                return policy
-                    .is_revoked(it.id)
-                    .then_some("its certificate was revoked");
+                return policy.is_revoked(it.id).then_some("its certificate was revoked");
             }
             (Self::Scram(it), Principal::User(name)) => (policy.verifier(name, &it.mechanism), it),
             (Self::Plain(it), Principal::User(name)) => (policy.latest_verifier(name), it),
@@ -119,12 +117,8 @@ pub(crate) fn actor(principal: Option<&Principal>, peer: IpAddr) -> Actor {
 
 /// An "authorized operations" field.
 fn bits(operations: &[Operation], is_allowed: impl Fn(Operation) -> bool) -> i32 {
-    let all = operations
-        .iter()
-        .chain(&[Describe, DescribeConfigs, AlterConfigs]);
-    all.filter(|it| is_allowed(**it))
-        .map(|it| i32::from(it.bit()))
-        .sum()
+    let all = operations.iter().chain(&[Describe, DescribeConfigs, AlterConfigs]);
+    all.filter(|it| is_allowed(**it)).map(|it| i32::from(it.bit())).sum()
 }
 
 impl User {
@@ -169,12 +163,7 @@ impl User {
                 user => names.extend(user.author()),
             }
         }
-        Delegation {
-            names,
-            node,
-            serial: self.serial,
-            connection: self.connection,
-        }
+        Delegation { names, node, serial: self.serial, connection: self.connection }
     }
 
     /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.
@@ -223,10 +212,8 @@ impl User {
         if *self.principal == Principal::Anonymous {
             return true;
         }
-        let (policy, mut names) = (
-            self.security.policy(),
-            once(&self.principal).chain(&self.alias),
-        );
+        let (policy, mut names) =
+            (self.security.policy(), once(&self.principal).chain(&self.alias));
         let is_valid = !self.must_log_in_again() && self.flaw_in(&policy).is_none();
         is_valid && names.any(|it| test(&policy, it))
     }
@@ -263,13 +250,7 @@ impl User {
         if is_allowed {
             return Ok(());
         }
-        self.report_denial(Acl {
-            user: "",
-            kind,
-            name,
-            is_prefix: false,
-            operation,
-        });
+        self.report_denial(Acl { user: "", kind, name, is_prefix: false, operation });
         Err(match kind {
             Kind::Topic => Code::TopicAuthorizationFailed,
             Kind::Group => Code::GroupAuthorizationFailed,
@@ -328,12 +309,7 @@ impl User {
     }
 
     pub(crate) fn check_cluster(&self, operation: Operation) -> Result<(), Code> {
-        self.require(
-            self.on_cluster(operation),
-            operation,
-            Kind::Cluster,
-            CLUSTER_NAME,
-        )
+        self.require(self.on_cluster(operation), operation, Kind::Cluster, CLUSTER_NAME)
     }
 
     /// For what any grant allows on the cluster.
@@ -390,9 +366,7 @@ impl User {
     }
 
     pub(crate) fn topic_operations(&self, topic: &str) -> i32 {
-        bits(&[Read, Write, Create, Delete, Alter], |it| {
-            self.on_topic(it, topic)
-        })
+        bits(&[Read, Write, Create, Delete, Alter], |it| self.on_topic(it, topic))
     }
 
     pub(crate) fn view_operations(&self) -> i32 {
@@ -405,8 +379,6 @@ impl User {
 
     pub(crate) fn cluster_operations(&self) -> i32 {
         let may = |it| self.may(it, Kind::Cluster, CLUSTER_NAME);
-        bits(&[Create, Alter, ClusterAction, IdempotentWrite], |it| {
-            may(Describe) && may(it)
-        })
+        bits(&[Create, Alter, ClusterAction, IdempotentWrite], |it| may(Describe) && may(it))
     }
 }

@@ -43,10 +43,7 @@ pub fn set_password(user: &str, password: Option<&str>) -> Change {
     let verifiers = password.into_iter().flat_map(|password| {
         MECHANISMS.map(|it| it.verifier(password, &random::<SALT_SIZE>(), ITERATIONS))
     });
-    Change::SetPassword {
-        user: user.to_owned(),
-        verifiers: verifiers.collect(),
-    }
+    Change::SetPassword { user: user.to_owned(), verifiers: verifiers.collect() }
 }
 
 pub(crate) fn random<const SIZE: usize>() -> [u8; SIZE] {
@@ -61,26 +58,16 @@ pub(crate) fn nonce() -> String {
 
 impl Mechanism {
     fn sign(self, key: &[u8], data: &[u8]) -> Vec<u8> {
-        hmac::sign(&hmac::Key::new(*self.hmac, key), data)
-            .as_ref()
-            .to_vec()
+        hmac::sign(&hmac::Key::new(*self.hmac, key), data).as_ref().to_vec()
     }
 
     fn hash(self, data: &[u8]) -> Vec<u8> {
-        digest::digest(self.hmac.digest_algorithm(), data)
-            .as_ref()
-            .to_vec()
+        digest::digest(self.hmac.digest_algorithm(), data).as_ref().to_vec()
     }
 
     fn verifier(self, password: &str, salt: &[u8], iterations: NonZeroU32) -> Verifier {
         let mut salted = vec![0; self.hmac.digest_algorithm().output_len()];
-        pbkdf2::derive(
-            *self.pbkdf2,
-            iterations,
-            salt,
-            password.as_bytes(),
-            &mut salted,
-        );
+        pbkdf2::derive(*self.pbkdf2, iterations, salt, password.as_bytes(), &mut salted);
         self.salted_verifier(&salted, salt, iterations.get())
     }
 
@@ -139,10 +126,8 @@ impl Challenge {
         let (flag, rest) = message.split_once(',')?;
         let (acts_as, bare) = rest.split_once(',')?;
         let mut fields = bare.split(',');
-        let (name, client_nonce) = (
-            fields.next()?.strip_prefix("n=")?,
-            fields.next()?.strip_prefix("r=")?,
-        );
+        let (name, client_nonce) =
+            (fields.next()?.strip_prefix("n=")?, fields.next()?.strip_prefix("r=")?);
         let acts_as_itself = acts_as.is_empty() || acts_as.strip_prefix("a=") == Some(name);
         if !["n", "y"].contains(&flag) || !acts_as_itself || client_nonce.is_empty() {
             return None;
@@ -169,10 +154,8 @@ impl Challenge {
     pub(crate) fn parse<'a>(&self, message: &'a [u8]) -> Option<(&'a str, Vec<u8>)> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = signed.split(',');
-        let (binding, nonce) = (
-            fields.next()?.strip_prefix("c=")?,
-            fields.next()?.strip_prefix("r=")?,
-        );
+        let (binding, nonce) =
+            (fields.next()?.strip_prefix("c=")?, fields.next()?.strip_prefix("r=")?);
         // librdkafka before 2.6.1 repeats its own nonce.
         let is_fresh =
             nonce == self.nonce || nonce.strip_prefix(&self.client_nonce) == Some(&self.nonce);
@@ -220,10 +203,7 @@ mod tests {
         );
         assert_eq!(log_in(&right, "replayed", messages), None);
         assert_eq!(log_in(&verifier("pen"), NONCE, messages), None);
-        assert_eq!(
-            log_in(&MECHANISMS[0].decoy(b"secret", "user"), NONCE, messages),
-            None
-        );
+        assert_eq!(log_in(&MECHANISMS[0].decoy(b"secret", "user"), NONCE, messages), None);
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..5000 {
             let mut altered = messages.map(<[u8]>::to_vec);

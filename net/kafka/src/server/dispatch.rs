@@ -52,9 +52,7 @@ pub(super) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
     let (mut response, mut header) = (features(level), header.clone());
     for (key, min, max) in versions() {
         let api = ApiVersion::default().with_api_key(key as i16);
-        response
-            .api_keys
-            .push(api.with_min_version(min).with_max_version(max));
+        response.api_keys.push(api.with_min_version(min).with_max_version(max));
         if key == ApiKey::ApiVersions && !(min..=max).contains(&header.version) {
             (response.error_code, header.version) = (Code::UnsupportedVersion.code(), 0);
             response.api_keys.retain(|it| it.api_key == key as i16);
@@ -76,9 +74,7 @@ fn features(level: Level) -> ApiVersionsResponse {
     let finalized = FinalizedFeatureKey::default().with_name(text(name));
     let finalized = finalized.with_min_version_level(version);
     response
-        .with_supported_features(vec![
-            supported.with_min_version(1).with_max_version(version),
-        ])
+        .with_supported_features(vec![supported.with_min_version(1).with_max_version(version)])
         .with_finalized_features(vec![finalized.with_max_version_level(version)])
         .with_finalized_features_epoch(level.0.into())
 }
@@ -112,24 +108,17 @@ impl Broker {
             ),
             Query::FindCoordinator { kind, keys } => encode(
                 header,
-                self.coordinator
-                    .find_coordinator(peer, user, version, kind, keys)
-                    .await,
+                self.coordinator.find_coordinator(peer, user, version, kind, keys).await,
             ),
             Query::InitProducerId => {
                 let response = InitProducerIdResponse::default();
                 let response = match user.check_idempotence() {
                     Ok(()) => response.with_producer_id(new_producer_id().into()),
-                    Err(code) => response
-                        .with_error_code(code.code())
-                        .with_producer_epoch(-1),
+                    Err(code) => response.with_error_code(code.code()).with_producer_epoch(-1),
                 };
                 encode(header, response)
             }
-            Query::ListOffsets {
-                topics,
-                is_committed_only,
-            } => {
+            Query::ListOffsets { topics, is_committed_only } => {
                 let others = |it| {
                     offsets::list_offsets(
                         cluster,
@@ -146,10 +135,9 @@ impl Broker {
                         .await,
                 )
             }
-            Query::EpochEnds(topics) => encode(
-                header,
-                offsets::epoch_ends(cluster, counters, user, topics).await,
-            ),
+            Query::EpochEnds(topics) => {
+                encode(header, offsets::epoch_ends(cluster, counters, user, topics).await)
+            }
             Query::DeleteRecords(topics) => {
                 encode(header, offsets::delete_records(cluster, user, topics).await)
             }
@@ -158,28 +146,21 @@ impl Broker {
                     topics::create_topics(cluster, options, user, topics, is_dry_run).await;
                 legacy::encode_unthrottled(header, 2, response)
             }
-            Query::CreatePartitions { topics, is_dry_run } => encode(
-                header,
-                topics::create_partitions(cluster, user, topics, is_dry_run).await,
-            ),
+            Query::CreatePartitions { topics, is_dry_run } => {
+                encode(header, topics::create_partitions(cluster, user, topics, is_dry_run).await)
+            }
             Query::DeleteTopics(topics) => {
                 let response = topics::delete_topics(cluster, user, topics).await;
                 cluster.on_deletion();
                 legacy::encode_unthrottled(header, 1, response)
             }
-            Query::DescribeConfigs {
-                resources,
-                wants_synonyms,
-            } => {
+            Query::DescribeConfigs { resources, wants_synonyms } => {
                 let response =
                     configs::describe_configs(cluster, options, user, resources, wants_synonyms)
                         .await;
                 legacy::encode_configs(header, response)
             }
-            Query::AlterConfigs {
-                resources,
-                is_dry_run,
-            } => {
+            Query::AlterConfigs { resources, is_dry_run } => {
                 let replaces = header.key == ApiKey::AlterConfigs;
                 let response =
                     configs::alter_configs(cluster, user, resources, replaces, is_dry_run).await;
@@ -187,10 +168,7 @@ impl Broker {
                 let version = if replaces { version } else { version + 1 };
                 legacy::encode_as(header, version, response)
             }
-            Query::DescribeCluster {
-                wants_operations,
-                is_for_brokers,
-            } => encode(
+            Query::DescribeCluster { wants_operations, is_for_brokers } => encode(
                 header,
                 metadata::describe_cluster(cluster, user, wants_operations, is_for_brokers).await,
             ),
@@ -198,35 +176,26 @@ impl Broker {
                 let response = replicas::describe_log_dirs(cluster, user, partitions).await;
                 legacy::encode_as(header, version.max(1), response)
             }
-            Query::ElectLeaders {
-                is_unclean,
-                partitions,
-            } => {
+            Query::ElectLeaders { is_unclean, partitions } => {
                 let mut response =
                     replicas::elect_leaders(cluster, user, is_unclean, partitions).await;
                 response.error_code = if version == 0 { 0 } else { response.error_code };
                 encode(header, response)
             }
-            Query::Reassign { may_resize, topics } => encode(
-                header,
-                replicas::reassign(cluster, user, may_resize, topics).await,
-            ),
-            Query::ListReassignments(partitions) => encode(
-                header,
-                replicas::list_reassignments(cluster, user, partitions).await,
-            ),
+            Query::Reassign { may_resize, topics } => {
+                encode(header, replicas::reassign(cluster, user, may_resize, topics).await)
+            }
+            Query::ListReassignments(partitions) => {
+                encode(header, replicas::list_reassignments(cluster, user, partitions).await)
+            }
             Query::MoveToDirs(dirs) => encode(header, replicas::move_to_dirs(cluster, user, dirs)),
             Query::DelegationTokens => refuse_tokens(header, user),
             Query::Access(request) => users::answer_access(cluster, header, request, user).await,
             Query::Group(request) => {
-                self.coordinator
-                    .answer_group(header, peer, request, user)
-                    .await
+                self.coordinator.answer_group(header, peer, request, user).await
             }
             Query::Transaction(request) => {
-                self.coordinator
-                    .answer_transaction(header, peer, request, user)
-                    .await
+                self.coordinator.answer_transaction(header, peer, request, user).await
             }
             Query::Fetch(_) => unreachable!("the connection answers it"),
         }
@@ -240,18 +209,13 @@ fn refuse_tokens(header: &Header, user: &User) -> Option<Frame> {
         _ => Code::DelegationTokenAuthDisabled.code(),
     };
     match header.key {
-        ApiKey::CreateDelegationToken => encode(
-            header,
-            CreateDelegationTokenResponse::default().with_error_code(code),
-        ),
-        ApiKey::DescribeDelegationToken => encode(
-            header,
-            DescribeDelegationTokenResponse::default().with_error_code(code),
-        ),
+        ApiKey::CreateDelegationToken => {
+            encode(header, CreateDelegationTokenResponse::default().with_error_code(code))
+        }
+        ApiKey::DescribeDelegationToken => {
+            encode(header, DescribeDelegationTokenResponse::default().with_error_code(code))
+        }
         // The response to an expiry has the same fields.
-        _ => encode(
-            header,
-            RenewDelegationTokenResponse::default().with_error_code(code),
-        ),
+        _ => encode(header, RenewDelegationTokenResponse::default().with_error_code(code)),
     }
 }

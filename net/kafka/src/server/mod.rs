@@ -114,12 +114,6 @@ impl Broker {
             leadership,
             common.clocks.clone(),
         );
-        Self {
-            common,
-            cluster,
-            coordinator,
-            parts: Rc::default(),
-            first_thread,
-        }
+        Self { common, cluster, coordinator, parts: Rc::default(), first_thread }
     }
 }

@@ -195,9 +195,6 @@ impl Broker {
             Some((BASE64.encode(response), header.error.get()))
         };
         let (response, error) = answer.await.unzip();
-        json!(Answer {
-            response,
-            error: error.unwrap_or(0)
-        })
+        json!(Answer { response, error: error.unwrap_or(0) })
     }
 }

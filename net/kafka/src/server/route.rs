@@ -48,22 +48,16 @@ impl Broker {
         query: Query,
         user: &User,
     ) -> Option<Frame> {
-        let Some(first) = self.first_thread.as_ref().filter(|_| {
-            !matches!(
-                header.key,
-                ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
-            )
-        }) else {
+        let Some(first) = self
+            .first_thread
+            .as_ref()
+            .filter(|_| !matches!(header.key, ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch))
+        else {
             return self.answer(header, peer, query, user).await;
         };
         let (reply, frame) = oneshot::channel();
-        let forwarded = Forwarded {
-            header: header.clone(),
-            peer,
-            query,
-            user: user.clone(),
-            reply,
-        };
+        let forwarded =
+            Forwarded { header: header.clone(), peer, query, user: user.clone(), reply };
         first.send(Job::Query(Box::new(forwarded))).ok()?;
         frame.await.ok()?
     }

@@ -49,11 +49,7 @@ impl Stalls {
     pub(super) fn announce(&self, producer: i64) -> Announced<'_> {
         let due_at = Instant::now() + OFFSETS_TIMEOUT;
         lock(&self.0).insert(producer, due_at);
-        Announced {
-            stalls: self,
-            producer,
-            due_at,
-        }
+        Announced { stalls: self, producer, due_at }
     }
 }
 

@@ -46,14 +46,10 @@ impl Threads {
         common: Common,
         client: &ClientBuilder,
     ) -> io::Result<Self> {
-        let (queues, inboxes): (Vec<_>, Vec<_>) = (0..node.shard_count())
-            .map(|_| mpsc::unbounded_channel())
-            .unzip();
+        let (queues, inboxes): (Vec<_>, Vec<_>) =
+            (0..node.shard_count()).map(|_| mpsc::unbounded_channel()).unzip();
         let common = Arc::new(common);
-        let mut threads = Self {
-            stop: watch::Sender::new(()),
-            handles: Vec::new(),
-        };
+        let mut threads = Self { stop: watch::Sender::new(()), handles: Vec::new() };
         for inbox in inboxes {
             let thread = Thread {
                 common: Arc::clone(&common),
@@ -133,12 +129,7 @@ impl Thread {
             }
         };
         let first = sockets.is_empty().then(|| self.queues[0].clone());
-        let broker = Rc::new(Broker::new(
-            self.common,
-            client.clone(),
-            self.coordination,
-            first,
-        ));
+        let broker = Rc::new(Broker::new(self.common, client.clone(), self.coordination, first));
         let lead = async {
             let mut calls = self.calls?;
             let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));

@@ -110,18 +110,11 @@ impl Topic<'_> {
             }),
             ("compaction", |a, b| a.compaction == b.compaction),
             ("tiering", |a, b| a.tiering.local() == b.tiering.local()),
-            ("record size limit", |a, b| {
-                a.max_record_size == b.max_record_size
-            }),
-            ("segment size or time", |a, b| {
-                a.granularity == b.granularity
-            }),
+            ("record size limit", |a, b| a.max_record_size == b.max_record_size),
+            ("segment size or time", |a, b| a.granularity == b.granularity),
         ];
         let warning = |(what, is_same): (&str, Test)| {
-            let others = self
-                .partitions
-                .iter()
-                .filter(|it| !is_same(it, self.partitions[0]));
+            let others = self.partitions.iter().filter(|it| !is_same(it, self.partitions[0]));
             let names = Vec::from_iter(others.map(|it| &*it.name)).join(", ");
             (!names.is_empty()).then(|| format!(
                 "the {what} of {names} is not the topic's; 'ringwood topic alter {}' corrects that", self.name

@@ -156,10 +156,7 @@ fn options(old: &Settings, new: &Settings, replicas: Option<Replicas>) -> LogOpt
 fn new_logs(topic: &str, partitions: Range<i32>) -> Result<Vec<String>, Error> {
     let count_max = GROUP_COUNT_MAX.min(NAMES_SIZE_MAX / (topic.len() + NAME_OVERHEAD));
     if partitions.is_empty() || partitions.end as usize > count_max {
-        let rule = format!(
-            "the partition count must be {} to {count_max}",
-            partitions.start + 1
-        );
+        let rule = format!("the partition count must be {} to {count_max}", partitions.start + 1);
         return Err(Error::new(Code::InvalidPartitions, rule));
     }
     Ok(partitions.map(|index| log_name(topic, index)).collect())
@@ -190,11 +187,7 @@ mod tests {
 
     #[test]
     fn every_declared_setting_reads_back_after_any_earlier_declaration() {
-        let voter = Voter {
-            id: NodeId(1),
-            name: "n1".into(),
-            address: "h:1".into(),
-        };
+        let voter = Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() };
         for seed in 0..100 {
             let topology = Topology::fixed(std::slice::from_ref(&voter), &[], &Placement::SINGLE);
             let (mut catalog, mut random) =
@@ -207,9 +200,7 @@ mod tests {
                 let rows = VALUES.lines().filter_map(|row| {
                     let words = Vec::from_iter(row.split_whitespace());
                     let value = words[random.usize(1..words.len())];
-                    random
-                        .bool()
-                        .then(|| (words[0].to_owned(), value.to_owned()))
+                    random.bool().then(|| (words[0].to_owned(), value.to_owned()))
                 });
                 let declared = Settings::from_iter(rows);
                 let edits =
@@ -219,14 +210,8 @@ mod tests {
                     None => planner.create("t", 1, None, &new).unwrap(),
                     Some(old) => planner.alter(vec!["t-0".into()], None, old, &new),
                 };
-                let action = catalog
-                    .plan(&change, &Health::default())
-                    .unwrap()
-                    .1
-                    .unwrap();
-                catalog
-                    .apply(catalog.entry(id, UnixSeconds(1), action))
-                    .unwrap();
+                let action = catalog.plan(&change, &Health::default()).unwrap().1.unwrap();
+                catalog.apply(catalog.entry(id, UnixSeconds(1), action)).unwrap();
                 let read = settings::of(&catalog.topology().logs[&GroupId(1)]);
                 assert_eq!(read, declared, "seed {seed}, after {old:?}");
                 old = Some(read);

@@ -90,18 +90,13 @@ pub(super) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         ApiKey::DeleteAcls => Request::DeleteAcls(r.structs(binding)?),
         ApiKey::DescribeClientQuotas => Request::DescribeQuotas {
             components: r.structs(|r| {
-                Some(Component {
-                    kind: r.string()?,
-                    matching: r.i8()?,
-                    name: r.nullable_string()?,
-                })
+                Some(Component { kind: r.string()?, matching: r.i8()?, name: r.nullable_string()? })
             })?,
             is_strict: r.bool()?,
         },
-        ApiKey::AlterClientQuotas => Request::AlterQuotas {
-            entries: r.structs(quota)?,
-            is_dry_run: r.bool()?,
-        },
+        ApiKey::AlterClientQuotas => {
+            Request::AlterQuotas { entries: r.structs(quota)?, is_dry_run: r.bool()? }
+        }
         ApiKey::DescribeUserScramCredentials => {
             Request::DescribePasswords(r.structs(Reader::string)?)
         }
@@ -131,10 +126,7 @@ fn quota(r: &mut Reader) -> Option<QuotaEdit> {
         entity: r.structs(|r| r.string().zip(r.nullable_string()))?,
         values: r.structs(|r| {
             let (key, bits, removes) = (r.string()?, r.i64()?, r.bool()?);
-            Some((
-                key,
-                (!removes).then_some(f64::from_bits(bits.cast_unsigned())),
-            ))
+            Some((key, (!removes).then_some(f64::from_bits(bits.cast_unsigned()))))
         })?,
     })
 }
@@ -144,11 +136,7 @@ fn password(r: &mut Reader, is_set: bool) -> Option<PasswordEdit> {
         user: r.string()?,
         mechanism: r.i8()?,
         salted: match is_set {
-            true => Some(Salted {
-                iterations: r.i32()?,
-                salt: r.bytes()?,
-                password: r.bytes()?,
-            }),
+            true => Some(Salted { iterations: r.i32()?, salt: r.bytes()?, password: r.bytes()? }),
             false => None,
         },
     })

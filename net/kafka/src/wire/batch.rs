@@ -91,29 +91,17 @@ pub(crate) fn check(bytes: Bytes, allows_zstd: bool) -> Result<Batch, Error> {
     }
     let batch = Batch::parse(bytes).ok_or(BatchError::Malformed)?;
     let (code, cause) = if !batch.is_intact() {
-        (
-            Code::CorruptMessage,
-            "the batch does not match its checksum",
-        )
+        (Code::CorruptMessage, "the batch does not match its checksum")
     } else if !batch.bytes().starts_with(&[0; size_of::<u64>()]) {
         (Code::InvalidRecord, "a batch's base offset must be 0")
     } else if batch.attributes() & CODEC_MASK == ZSTD && !allows_zstd {
-        (
-            Code::UnsupportedCompressionType,
-            "zstd needs version 7 of Produce",
-        )
+        (Code::UnsupportedCompressionType, "zstd needs version 7 of Produce")
     } else if batch.attributes() & CONTROL != 0 {
         (Code::InvalidRecord, "only brokers write control batches")
     } else if batch.attributes() & TRANSACTIONAL != 0 && batch.producer().is_none() {
-        (
-            Code::InvalidRecord,
-            "a transactional batch needs a producer id",
-        )
+        (Code::InvalidRecord, "a transactional batch needs a producer id")
     } else if batch.count() as usize > APPEND_RECORD_COUNT_MAX {
-        (
-            Code::MessageTooLarge,
-            "a batch holds at most 65,536 records",
-        )
+        (Code::MessageTooLarge, "a batch holds at most 65,536 records")
     } else {
         return Ok(batch);
     };
@@ -134,12 +122,7 @@ pub(crate) fn append(
     let start = out.copied.len();
     let next = match part {
         Part::Marker(it) => {
-            let Marker {
-                offset,
-                transaction,
-                is_commit,
-                ..
-            } = it.0;
+            let Marker { offset, transaction, is_commit, .. } = it.0;
             let producer = (transaction.producer, transaction.epoch as u16);
             offset + encode_marker(offset, is_commit, producer, limit, &mut out.copied)
         }
@@ -186,22 +169,16 @@ pub(crate) fn append_kept(
 ) -> u64 {
     limit.size = limit.size.saturating_sub(out.shared_size());
     let (out, mut next) = (&mut out.copied, from);
-    let (start, size) = (
-        out.len(),
-        kept.iter().map(|it| HEADER_SIZE + it.size()).sum::<usize>(),
-    );
+    let (start, size) = (out.len(), kept.iter().map(|it| HEADER_SIZE + it.size()).sum::<usize>());
     out.reserve(size.min(limit.size.saturating_sub(start)));
     for records in kept.iter().filter(|it| it.offsets().end > from) {
-        let new = records
-            .iter()
-            .skip_while(|it| it.offset < from)
-            .map(|it| Fields {
-                offset: it.offset,
-                timestamp: it.timestamp,
-                key: it.key,
-                value: it.value,
-                headers: it.headers,
-            });
+        let new = records.iter().skip_while(|it| it.offset < from).map(|it| Fields {
+            offset: it.offset,
+            timestamp: it.timestamp,
+            key: it.key,
+            value: it.value,
+            headers: it.headers,
+        });
         (next, limit.needs_one) = (encode(new, limit, format, out).unwrap_or(next), false);
         if next < records.offsets().end {
             break;
@@ -215,26 +192,14 @@ pub(crate) fn append_kept(
 /// only an empty batch for one whose record did not fit.
 pub(crate) fn skip(offset: u64, format: Format, out: &mut Slices) {
     let (start, size, needs_one) = (out.copied.len(), 0, true);
-    encode_marker(
-        offset,
-        true,
-        (0, 0),
-        Limit { size, needs_one },
-        &mut out.copied,
-    );
+    encode_marker(offset, true, (0, 0), Limit { size, needs_one }, &mut out.copied);
     set_epoch(&mut out.copied[start..], format.leader_epoch);
 }
 
 /// An uncompressed batch of one message.
 pub(crate) fn of_message(message: &Message) -> Batch {
     let (mut bytes, size, needs_one) = (Vec::new(), 0, true);
-    encode_one(
-        0,
-        [message].into_iter(),
-        Limit { size, needs_one },
-        0,
-        &mut bytes,
-    );
+    encode_one(0, [message].into_iter(), Limit { size, needs_one }, 0, &mut bytes);
     Batch::parse(bytes.into()).expect("it has a header")
 }
 
@@ -276,11 +241,7 @@ fn encode<'a>(
     format: Format,
     out: &mut Vec<u8>,
 ) -> Option<u64> {
-    let attributes = if format.has_append_times {
-        APPEND_TIME
-    } else {
-        0
-    };
+    let attributes = if format.has_append_times { APPEND_TIME } else { 0 };
     let (mut records, mut end) = (records.peekable(), None);
     while let Some(next) = encode_batch(&mut records, limit, attributes, out) {
         (end, limit.needs_one) = (Some(next), false);
@@ -296,9 +257,7 @@ pub(super) fn encode_one<'a>(
     attributes: u16,
     out: &mut Vec<u8>,
 ) -> usize {
-    let records = (offset..)
-        .zip(messages)
-        .map(|(offset, it)| fields_of(offset, it));
+    let records = (offset..).zip(messages).map(|(offset, it)| fields_of(offset, it));
     encode_batch(&mut records.peekable(), limit, attributes, out)
         .map_or(0, |end| (end - offset) as usize)
 }

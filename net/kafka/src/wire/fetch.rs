@@ -31,14 +31,9 @@ pub(crate) struct Quiet {
 
 impl Quiet {
     fn fill(self, it: &mut PartitionData) {
-        [
-            it.log_start_offset,
-            it.last_stable_offset,
-            it.high_watermark,
-        ] = self.offsets.unwrap_or([-1; 3]);
-        it.error_code = self
-            .offsets
-            .map_or_else(|| Code::NotLeaderOrFollower.code(), |_| 0);
+        [it.log_start_offset, it.last_stable_offset, it.high_watermark] =
+            self.offsets.unwrap_or([-1; 3]);
+        it.error_code = self.offsets.map_or_else(|| Code::NotLeaderOrFollower.code(), |_| 0);
         it.partition_index = self.index;
     }
 }
@@ -132,13 +127,7 @@ fn put_partition(
         out.append(records);
     }
     let (cut, leader) = (&it.diverging_epoch, &it.current_leader);
-    if (
-        cut.epoch,
-        cut.end_offset,
-        leader.leader_id.0,
-        leader.leader_epoch,
-    ) == (-1, -1, -1, -1)
-    {
+    if (cut.epoch, cut.end_offset, leader.leader_id.0, leader.leader_epoch) == (-1, -1, -1, -1) {
         put_no_tags(&mut out.copied, version);
     } else if version >= FLEXIBLE {
         let (count_at, fields) = (out.copied.len(), &mut out.copied);
@@ -201,9 +190,7 @@ mod tests {
 
     #[test]
     fn every_version_matches_the_protocol_crate_and_large_slices_are_not_copied() {
-        let (_, min, max) = request::versions()
-            .find(|it| it.0 == ApiKey::Fetch)
-            .unwrap();
+        let (_, min, max) = request::versions().find(|it| it.0 == ApiKey::Fetch).unwrap();
         for (version, seed) in (min..=max).flat_map(|it| (0..40).map(move |seed| (it, seed))) {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut all, mut large) = (Vec::new(), Vec::new());
@@ -277,10 +264,7 @@ mod tests {
             assert!(concat(&frame) == expected, "version {version}, seed {seed}");
             let written = frame.io_slices();
             let is_written = |it: &Bytes| written.iter().any(|out| out.as_ptr() == it.as_ptr());
-            assert!(
-                large.iter().all(is_written),
-                "version {version}, seed {seed}"
-            );
+            assert!(large.iter().all(is_written), "version {version}, seed {seed}");
         }
     }
 }

@@ -137,16 +137,12 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             assignments: BTreeMap::from_iter(r.structs(|r| r.string().zip(copied(r)))?),
         }),
         ApiKey::Heartbeat => Request::Heartbeat(caller(r, 3)?),
-        ApiKey::LeaveGroup => Request::LeaveGroup {
-            group: r.string()?,
-            members: leaving(r)?,
-        },
+        ApiKey::LeaveGroup => Request::LeaveGroup { group: r.string()?, members: leaving(r)? },
         ApiKey::OffsetCommit => offset_commit(r)?,
         ApiKey::OffsetFetch => offset_fetch(r)?,
-        ApiKey::OffsetDelete => Request::OffsetDelete {
-            group: r.string()?,
-            topics: by_partition(r, |_| Some(()))?,
-        },
+        ApiKey::OffsetDelete => {
+            Request::OffsetDelete { group: r.string()?, topics: by_partition(r, |_| Some(()))? }
+        }
         ApiKey::ListGroups => Request::ListGroups {
             states: r.since(4, |r| r.array(Reader::string))?,
             types: r.since(5, |r| r.array(Reader::string))?,
@@ -281,11 +277,7 @@ fn offset_fetch(r: &mut Reader) -> Option<Request> {
             (selection, _) => *selection = None,
         }
     }
-    Some(Request::OffsetFetch {
-        groups: merged,
-        members,
-        needs_stable: r.since(7, Reader::bool)?,
-    })
+    Some(Request::OffsetFetch { groups: merged, members, needs_stable: r.since(7, Reader::bool)? })
 }
 
 pub(super) fn topic_partitions(r: &mut Reader) -> Option<(String, Vec<i32>)> {

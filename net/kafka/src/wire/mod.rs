@@ -48,12 +48,9 @@ impl From<Code> for Error {
 
 /// The error code and message of a result.
 pub(crate) fn status<T>(result: &Result<T, Error>) -> (i16, Option<StrBytes>) {
-    result
-        .as_ref()
-        .err()
-        .map_or((0, None), |Error(code, message)| {
-            (code.code(), Some(text(&format!("{message:.1000}"))))
-        })
+    result.as_ref().err().map_or((0, None), |Error(code, message)| {
+        (code.code(), Some(text(&format!("{message:.1000}"))))
+    })
 }
 
 pub(crate) fn code<T>(result: &Result<T, Code>) -> i16 {
@@ -75,9 +72,7 @@ pub(crate) type Frame = Vec<u8>;
 pub(crate) fn encode(header: &request::Header, response: impl outcome::Response) -> Option<Frame> {
     header.error.note(&response);
     let size = response.compute_size(header.version).ok()?;
-    frame(header, size, |out| {
-        response.encode(out, header.version).ok()
-    })
+    frame(header, size, |out| response.encode(out, header.version).ok())
 }
 
 /// The same without measuring the response first, which costs as much as encoding it.
@@ -98,12 +93,7 @@ pub(crate) fn frame(
     let mut frame = Frame::with_capacity(size + 16);
     frame.extend([0; 4]);
     let prefix = ResponseHeader::default().with_correlation_id(header.correlation);
-    prefix
-        .encode(
-            &mut frame,
-            header.key.response_header_version(header.version),
-        )
-        .ok()?;
+    prefix.encode(&mut frame, header.key.response_header_version(header.version)).ok()?;
     body(&mut frame)?;
     let size = i32::try_from(frame.len() - 4).ok()?;
     frame[..4].copy_from_slice(&size.to_be_bytes());

@@ -78,9 +78,7 @@ impl Reader {
         if size == -1 {
             return Some(None);
         }
-        let size = usize::try_from(size)
-            .ok()
-            .filter(|size| *size <= self.bytes.len())?;
+        let size = usize::try_from(size).ok().filter(|size| *size <= self.bytes.len())?;
         Some(Some(self.bytes.split_to(size)))
     }
 
@@ -98,13 +96,8 @@ impl Reader {
     }
 
     pub(crate) fn nullable_string(&mut self) -> Option<Option<String>> {
-        let size = self
-            .length(Self::i16)
-            .filter(|size| *size <= i16::MAX.into())?;
-        self.take(size)?
-            .map(|bytes| String::from_utf8(bytes.to_vec()))
-            .transpose()
-            .ok()
+        let size = self.length(Self::i16).filter(|size| *size <= i16::MAX.into())?;
+        self.take(size)?.map(|bytes| String::from_utf8(bytes.to_vec())).transpose().ok()
     }
 
     /// Null counts as empty.
@@ -118,20 +111,14 @@ impl Reader {
         version: i16,
         read: impl FnOnce(&mut Self) -> Option<T>,
     ) -> Option<T> {
-        if self.version >= version {
-            read(self)
-        } else {
-            Some(T::default())
-        }
+        if self.version >= version { read(self) } else { Some(T::default()) }
     }
 
     /// The length of an array, or null.
     pub(crate) fn count(&mut self) -> Option<Option<usize>> {
         let count = match self.length(Self::i32)? {
             -1 => return Some(None),
-            count => usize::try_from(count)
-                .ok()
-                .filter(|it| *it <= self.bytes.len())?,
+            count => usize::try_from(count).ok().filter(|it| *it <= self.bytes.len())?,
         };
         self.element_count += count;
         (self.element_count <= self.element_count_max).then_some(Some(count))
@@ -144,10 +131,7 @@ impl Reader {
         let Some(count) = self.count()? else {
             return Some(None);
         };
-        (0..count)
-            .map(|_| read(self))
-            .collect::<Option<_>>()
-            .map(Some)
+        (0..count).map(|_| read(self)).collect::<Option<_>>().map(Some)
     }
 
     /// An array of primitive values. Null counts as empty.
@@ -168,11 +152,7 @@ impl Reader {
     }
 
     pub(crate) fn skip_tags(&mut self) -> Option<()> {
-        for _ in 0..if self.is_flexible {
-            self.unsigned_varint()?
-        } else {
-            0
-        } {
+        for _ in 0..if self.is_flexible { self.unsigned_varint()? } else { 0 } {
             self.unsigned_varint()?;
             let size = self.unsigned_varint()?.try_into().ok()?;
             self.take(size)?;

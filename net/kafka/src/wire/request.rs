@@ -50,12 +50,7 @@ pub(crate) const STREAMS_HEARTBEAT: i16 = 88;
 pub(crate) const STREAMS_VERSION: i16 = 0;
 
 pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
-    let all = [
-        VERSIONS,
-        access::VERSIONS,
-        group::VERSIONS,
-        transaction::VERSIONS,
-    ];
+    let all = [VERSIONS, access::VERSIONS, group::VERSIONS, transaction::VERSIONS];
     all.into_iter().flatten().copied()
 }
 
@@ -258,11 +253,7 @@ impl Edit {
     /// Sets a value, or with `None` resets it.
     #[must_use]
     pub fn new(name: &str, value: Option<&str>) -> Self {
-        Self {
-            name: name.into(),
-            operation: 0,
-            value: value.map(String::from),
-        }
+        Self { name: name.into(), operation: 0, value: value.map(String::from) }
     }
 }
 
@@ -274,16 +265,7 @@ pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
     let (key, version, correlation, client) = fields().ok_or("it is not a Kafka request")?;
     if (key, version) == (STREAMS_HEARTBEAT, STREAMS_VERSION) {
         let key = ApiKey::ShareGroupHeartbeat;
-        return Ok((
-            Header {
-                key,
-                version,
-                correlation,
-                client,
-                error: Default::default(),
-            },
-            r,
-        ));
+        return Ok((Header { key, version, correlation, client, error: Default::default() }, r));
     }
     let key = ApiKey::try_from(key).map_err(|()| format!("API {key} is not supported"))?;
     let Some((_, min, max)) = versions().find(|(known, ..)| *known == key) else {
@@ -292,20 +274,12 @@ pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
     let min = if key == ApiKey::Produce { 3 } else { min };
     if key != ApiKey::ApiVersions {
         if !(min..=max).contains(&version) {
-            return Err(format!(
-                "{key:?} version {version} is not supported, only {min} to {max}"
-            ));
+            return Err(format!("{key:?} version {version} is not supported, only {min} to {max}"));
         }
         (r.version, r.is_flexible) = (version, key.request_header_version(version) >= 2);
         r.skip_tags().ok_or("its header is malformed")?;
     }
-    let header = Header {
-        key,
-        version,
-        correlation,
-        client,
-        error: Default::default(),
-    };
+    let header = Header { key, version, correlation, client, error: Default::default() };
     Ok((header, r))
 }
 
@@ -336,14 +310,12 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
 fn query(key: ApiKey, r: &mut Reader) -> Option<Query> {
     Some(match key {
         ApiKey::Metadata => Query::Metadata(metadata(r)?),
-        ApiKey::FindCoordinator if r.version < 4 => Query::FindCoordinator {
-            keys: vec![r.string()?],
-            kind: r.since(1, Reader::i8)?,
-        },
-        ApiKey::FindCoordinator => Query::FindCoordinator {
-            kind: r.i8()?,
-            keys: r.array(Reader::string)?,
-        },
+        ApiKey::FindCoordinator if r.version < 4 => {
+            Query::FindCoordinator { keys: vec![r.string()?], kind: r.since(1, Reader::i8)? }
+        }
+        ApiKey::FindCoordinator => {
+            Query::FindCoordinator { kind: r.i8()?, keys: r.array(Reader::string)? }
+        }
         ApiKey::InitProducerId => match r.nullable_string()? {
             None => Query::InitProducerId,
             Some(id) => Query::Transaction(transaction::decode_init(id, r)?),
@@ -442,21 +414,12 @@ fn metadata(r: &mut Reader) -> Option<Metadata> {
 fn fetch(r: &mut Reader) -> Option<Fetch> {
     let _replica = if r.version < 15 { r.i32()? } else { 0 };
     let (wait, size_min, size_max, is_committed_only) = (millis(r)?, size(r)?, size(r)?, r.bool()?);
-    let (session_id, session_epoch) = if r.version < 7 {
-        (0, -1)
-    } else {
-        (r.i32()?, r.i32()?)
-    };
+    let (session_id, session_epoch) = if r.version < 7 { (0, -1) } else { (r.i32()?, r.i32()?) };
     let position = |r: &mut Reader| {
         let (leader_epoch, offset) = (if r.version < 9 { -1 } else { r.i32()? }, r.i64()?);
         let fetched_epoch = if r.version < 12 { -1 } else { r.i32()? };
         let _start = r.since(5, Reader::i64)?;
-        Some(Position {
-            leader_epoch,
-            offset,
-            fetched_epoch,
-            size_max: size(r)?,
-        })
+        Some(Position { leader_epoch, offset, fetched_epoch, size_max: size(r)? })
     };
     let topics = by_topic(r, |r| topic(r, 13), position)?;
     let forgotten = r.since(7, |r| r.structs(|r| topic(r, 13).zip(r.array(Reader::i32))))?;
@@ -506,13 +469,7 @@ fn resources<T>(
     r: &mut Reader,
     settings: impl Fn(&mut Reader) -> Option<Vec<T>>,
 ) -> Option<Vec<Resource<T>>> {
-    r.structs(|r| {
-        Some(Resource {
-            kind: r.i8()?,
-            name: r.string()?,
-            settings: settings(r)?,
-        })
-    })
+    r.structs(|r| Some(Resource { kind: r.i8()?, name: r.string()?, settings: settings(r)? }))
 }
 
 fn edit(r: &mut Reader, has_operation: bool) -> Option<Edit> {

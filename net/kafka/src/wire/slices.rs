@@ -26,10 +26,7 @@ pub(crate) struct Slices {
 
 impl From<Vec<u8>> for Slices {
     fn from(copied: Vec<u8>) -> Self {
-        Self {
-            copied,
-            ..Self::default()
-        }
+        Self { copied, ..Self::default() }
     }
 }
 

@@ -21,10 +21,7 @@ fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
         batch::encode_one(
             0,
             messages.iter(),
-            Limit {
-                size: usize::MAX,
-                needs_one: true
-            },
+            Limit { size: usize::MAX, needs_one: true },
             0,
             &mut out
         ),
@@ -38,10 +35,7 @@ fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
             .write_all(&plain)
             .unwrap(),
         2 => out.extend(snappy(&plain)),
-        3 => lz4_flex::frame::FrameEncoder::new(&mut out)
-            .auto_finish()
-            .write_all(&plain)
-            .unwrap(),
+        3 => lz4_flex::frame::FrameEncoder::new(&mut out).auto_finish().write_all(&plain).unwrap(),
         4 => ruzstd::encoding::compress(
             &plain[..],
             &mut out,
@@ -61,17 +55,11 @@ fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
 }
 
 fn random_message(random: &mut fastrand::Rng) -> Message {
-    let mut field = || {
-        random
-            .bool()
-            .then(|| Bytes::from(vec![random.u8(..); random.usize(..200)]))
-    };
+    let mut field = || random.bool().then(|| Bytes::from(vec![random.u8(..); random.usize(..200)]));
     let mut message = Message::default();
     (message.key, message.value) = (field(), field());
     while let Some(name) = field() {
-        message
-            .headers
-            .extend([(name.clone(), field()), (name, field())]);
+        message.headers.extend([(name.clone(), field()), (name, field())]);
     }
     message.timestamp = random.bool().then(|| random.i64(0..1 << 50));
     message
@@ -81,15 +69,9 @@ fn random_message(random: &mut fastrand::Rng) -> Message {
 fn batches_round_trip_in_every_codec_and_damage_is_refused() {
     for seed in 0..120 {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let messages: Vec<_> = (0..random.u8(1..8))
-            .map(|_| random_message(random))
-            .collect();
+        let messages: Vec<_> = (0..random.u8(1..8)).map(|_| random_message(random)).collect();
         let bytes = packed(&messages, seed as u8 % 6);
-        assert_eq!(
-            decode(bytes.clone().into()).unwrap(),
-            messages,
-            "seed {seed}"
-        );
+        assert_eq!(decode(bytes.clone().into()).unwrap(), messages, "seed {seed}");
         for _ in 0..20 {
             let (mut damaged, at) = (bytes.clone(), random.usize(ATTRIBUTES_AT..bytes.len()));
             assert!(decode(bytes[..at].to_vec().into()).is_err());
@@ -97,11 +79,7 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
             let code = decode(damaged.clone().into()).unwrap_err().0;
             assert!(code == Code::CorruptMessage || at < HEADER_SIZE);
             seal(0, &mut damaged);
-            assert!(
-                decode(damaged.into())
-                    .ok()
-                    .is_none_or(|it| it.len() == messages.len())
-            );
+            assert!(decode(damaged.into()).ok().is_none_or(|it| it.len() == messages.len()));
         }
     }
 }
@@ -110,11 +88,7 @@ fn batches_round_trip_in_every_codec_and_damage_is_refused() {
 fn sizes_are_limited_after_decompression() {
     let messages = vec![Message::new(vec![0; 1_000_000]); 34];
     for codec in 0..6 {
-        let code = |count| {
-            decode(packed(&messages[..count], codec).into())
-                .err()
-                .map(|it| it.0)
-        };
+        let code = |count| decode(packed(&messages[..count], codec).into()).err().map(|it| it.0);
         assert_eq!((code(9), code(34)), (None, Some(Code::MessageTooLarge)));
     }
     // Snappy starts with its plain size.
@@ -128,10 +102,7 @@ fn sizes_are_limited_after_decompression() {
             batch::encode_one(
                 0,
                 messages.iter(),
-                Limit {
-                    size: 100,
-                    needs_one: false
-                },
+                Limit { size: 100, needs_one: false },
                 0,
                 &mut out
             ),
@@ -140,16 +111,7 @@ fn sizes_are_limited_after_decompression() {
         (0, 0)
     );
     assert_eq!(
-        batch::encode_one(
-            0,
-            messages.iter(),
-            Limit {
-                size: 100,
-                needs_one: true
-            },
-            0,
-            &mut out
-        ),
+        batch::encode_one(0, messages.iter(), Limit { size: 100, needs_one: true }, 0, &mut out),
         1
     );
 }
@@ -157,21 +119,11 @@ fn sizes_are_limited_after_decompression() {
 #[test]
 fn claimed_counts_allocate_nothing() {
     let request = |key: i16, version: i16, body: &[u8]| {
-        [
-            &key.to_be_bytes()[..],
-            &version.to_be_bytes(),
-            &[0; 6],
-            body,
-        ]
-        .concat()
+        [&key.to_be_bytes()[..], &version.to_be_bytes(), &[0; 6], body].concat()
     };
     assert_eq!(decode_for_fuzzing(&request(3, 1, b"\x7f\xff\xff\xff")), 0);
     assert_eq!(
-        decode_for_fuzzing(&request(
-            3,
-            1,
-            &[&b"\0\x02\0\0"[..], &[0; 1 << 18]].concat()
-        )),
+        decode_for_fuzzing(&request(3, 1, &[&b"\0\x02\0\0"[..], &[0; 1 << 18]].concat())),
         0
     );
     let mut random = fastrand::Rng::with_seed(1);

@@ -93,10 +93,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         ApiKey::AddPartitionsToTxn => Request::AddPartitions(sender(r)?, partitions(r)?),
         ApiKey::AddOffsetsToTxn => Request::AddOffsets(sender(r)?, r.string()?),
         ApiKey::TxnOffsetCommit => offset_commit(r)?,
-        ApiKey::EndTxn => Request::End {
-            sender: sender(r)?,
-            commits: r.bool()?,
-        },
+        ApiKey::EndTxn => Request::End { sender: sender(r)?, commits: r.bool()? },
         ApiKey::ListTransactions => Request::List(Filter {
             states: BTreeSet::from_iter(r.array(Reader::string)?),
             producers: BTreeSet::from_iter(r.array(Reader::i64)?),
@@ -107,11 +104,8 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         }
         ApiKey::DescribeProducers => Request::DescribeProducers(partitions(r)?),
         ApiKey::WriteTxnMarkers => Request::WriteMarkers(r.structs(|r| {
-            let marker = Marker {
-                producer: producer(r)?,
-                commits: r.bool()?,
-                partitions: partitions(r)?,
-            };
+            let marker =
+                Marker { producer: producer(r)?, commits: r.bool()?, partitions: partitions(r)? };
             r.i32().map(|_coordinator_epoch| marker)
         })?),
         _ => return None,
@@ -151,9 +145,5 @@ fn offset_commit(r: &mut Reader) -> Option<Request> {
             metadata: r.string()?,
         })
     })?;
-    Some(Request::CommitOffsets(
-        Sender { id, producer },
-        caller,
-        topics,
-    ))
+    Some(Request::CommitOffsets(Sender { id, producer }, caller, topics))
 }

@@ -24,21 +24,13 @@ fn the_first_partition_gets_its_large_record_and_later_ones_are_not_starved() {
     }
     let mut counts = |size_max| {
         let response = raw.call(12, &fetch("wide", &[0; 12], size_max));
-        Vec::from_iter(
-            response.responses[0]
-                .partitions
-                .iter()
-                .map(|it| records(it).len()),
-        )
+        Vec::from_iter(response.responses[0].partitions.iter().map(|it| records(it).len()))
     };
     assert_eq!(counts(64 << 10), [1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(counts(64 << 10), [0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     // The listener's own limit may let only some through.
     let (first, second) = (counts(1 << 20), counts(1 << 20));
-    assert!(
-        first.iter().zip(&second).all(|(a, b)| a + b > 0),
-        "{first:?} {second:?}"
-    );
+    assert!(first.iter().zip(&second).all(|(a, b)| a + b > 0), "{first:?} {second:?}");
 }
 
 #[test]
@@ -74,10 +66,7 @@ fn a_session_lists_only_news_and_enough_records_end_its_wait_after_a_quiet_time(
     // The partitions are parked after two sweeps.
     for epoch in 1..=2 {
         let request = next.clone().with_session_epoch(epoch);
-        assert_eq!(
-            reader.call(12, &request.with_max_wait_ms(1010)).responses,
-            []
-        );
+        assert_eq!(reader.call(12, &request.with_max_wait_ms(1010)).responses, []);
     }
     for epoch in 3..=5 {
         let request = next.clone().with_session_epoch(epoch);
@@ -98,12 +87,7 @@ fn a_session_lists_only_news_and_enough_records_end_its_wait_after_a_quiet_time(
     let code = reader.call(12, &next).error_code;
     assert_eq!(code, Code::InvalidFetchSessionEpoch.code());
     next.topics.clear();
-    assert_eq!(
-        reader
-            .call(12, &next.clone().with_session_epoch(-1))
-            .session_id,
-        0
-    );
+    assert_eq!(reader.call(12, &next.clone().with_session_epoch(-1)).session_id, 0);
     let code = reader.call(12, &next.with_session_epoch(7)).error_code;
     assert_eq!(code, Code::FetchSessionIdNotFound.code());
 }
@@ -112,10 +96,7 @@ fn a_session_lists_only_news_and_enough_records_end_its_wait_after_a_quiet_time(
 fn a_session_reports_the_nil_topic_id_as_unknown() {
     let opening = fetch("", &[0], 1).with_session_epoch(0);
     let response = Broker::shared().connect().call(17, &opening);
-    assert_eq!(
-        response.responses[0].partitions[0].error_code,
-        Code::UnknownTopicId.code()
-    );
+    assert_eq!(response.responses[0].partitions[0].error_code, Code::UnknownTopicId.code());
 }
 
 #[test]
@@ -123,10 +104,7 @@ fn a_consumer_whose_session_does_not_fit_is_served_without_one() {
     let broker = Broker::shared();
     let opening = fetch(&"x".repeat(30_000), &[0; 500], 1).with_session_epoch(0);
     let response = broker.connect().call(12, &opening);
-    assert_eq!(
-        (response.session_id, response.responses[0].partitions.len()),
-        (0, 500)
-    );
+    assert_eq!((response.session_id, response.responses[0].partitions.len()), (0, 500));
 }
 
 #[test]
@@ -142,18 +120,12 @@ fn a_waiting_fetch_by_topic_id_ends_with_enough_records_or_the_deletion() {
     let mut write = produce("", 2, record(vec![0; 1000]));
     write.topic_data[0].topic_id = id;
     for offset in [0, 2, 4] {
-        readers
-            .iter_mut()
-            .for_each(|it| it.send(17, &by_id(&[0, 0, offset])));
+        readers.iter_mut().for_each(|it| it.send(17, &by_id(&[0, 0, offset])));
         for _ in 0..2 {
             assert_eq!(writer.call(13, &write).responses[0].topic_id, id);
         }
         for reader in &mut readers {
-            let response = reader
-                .receive::<FetchRequest>(17)
-                .unwrap()
-                .responses
-                .remove(0);
+            let response = reader.receive::<FetchRequest>(17).unwrap().responses.remove(0);
             let offsets =
                 Vec::from_iter(records(&response.partitions[2]).iter().map(|it| it.offset));
             assert_eq!((response.topic_id, offsets), (id, vec![offset, offset + 1]));
@@ -161,10 +133,7 @@ fn a_waiting_fetch_by_topic_id_ends_with_enough_records_or_the_deletion() {
         }
     }
     readers[0].send(17, &by_id(&[0]));
-    writer.call(
-        5,
-        &DeleteTopicsRequest::default().with_topic_names(vec![text("by-id")]),
-    );
+    writer.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![text("by-id")]));
     assert_ne!(
         readers[0].receive::<FetchRequest>(17).unwrap().responses[0].partitions[0].error_code,
         0
@@ -183,38 +152,19 @@ fn the_highest_timestamp_is_found_in_any_order() {
     let (mut raw, mut random) = (broker.connect(), fastrand::Rng::with_seed(1));
     raw.create("times", 8, 1, &[]);
     for index in 0..8 {
-        let times: Vec<i64> = (0..3 * index)
-            .map(|_| random.i64(0..1 << (5 * index)))
-            .collect();
+        let times: Vec<i64> = (0..3 * index).map(|_| random.i64(0..1 << (5 * index))).collect();
         for &timestamp in &times {
-            raw.produce(
-                "times",
-                index,
-                Record {
-                    timestamp,
-                    ..record("x")
-                },
-            );
+            raw.produce("times", index, Record { timestamp, ..record("x") });
         }
-        let partition = ListOffsetsPartition::default()
-            .with_partition_index(index)
-            .with_timestamp(-3);
-        let topic = ListOffsetsTopic::default()
-            .with_name(text("times"))
-            .with_partitions(vec![partition]);
+        let partition =
+            ListOffsetsPartition::default().with_partition_index(index).with_timestamp(-3);
+        let topic =
+            ListOffsetsTopic::default().with_name(text("times")).with_partitions(vec![partition]);
         let response = raw.call(7, &ListOffsetsRequest::default().with_topics(vec![topic]));
-        let (found, highest) = (
-            &response.topics[0].partitions[0],
-            times.iter().max().unwrap_or(&-1),
-        );
-        let offset = times
-            .iter()
-            .position(|it| it == highest)
-            .map_or(-1, |it| it as i64);
-        assert_eq!(
-            (found.error_code, found.offset, found.timestamp),
-            (0, offset, *highest)
-        );
+        let (found, highest) =
+            (&response.topics[0].partitions[0], times.iter().max().unwrap_or(&-1));
+        let offset = times.iter().position(|it| it == highest).map_or(-1, |it| it as i64);
+        assert_eq!((found.error_code, found.offset, found.timestamp), (0, offset, *highest));
     }
 }
 
@@ -222,12 +172,7 @@ fn the_highest_timestamp_is_found_in_any_order() {
 fn the_segment_size_is_the_granularity_of_retention() {
     let broker = Broker::shared();
     let mut raw = broker.connect();
-    raw.create(
-        "expiring",
-        1,
-        1,
-        &[("retention.bytes", "1000000"), ("segment.bytes", "1048576")],
-    );
+    raw.create("expiring", 1, 1, &[("retention.bytes", "1000000"), ("segment.bytes", "1048576")]);
     for _ in 0..60 {
         raw.produce("expiring", 0, record(vec![0; 100_000]));
     }
@@ -260,14 +205,8 @@ fn only_what_is_sent_is_read_and_only_once() {
     for index in 0..16 {
         writer.produce("full", index, record(vec![0; 100_000]));
     }
-    reader.call(
-        12,
-        &fetch("full", &[0; 16], 101_000).with_max_bytes(850_000),
-    );
-    let counts = (
-        tail_size / 50_000,
-        (broker.read_size() - tail_size) / 100_000,
-    );
+    reader.call(12, &fetch("full", &[0; 16], 101_000).with_max_bytes(850_000));
+    let counts = (tail_size / 50_000, (broker.read_size() - tail_size) / 100_000);
     // A poll can get a record before its consumer waits for it.
     assert!(matches!(counts, (10..20, 8)), "{counts:?}");
 }
@@ -281,9 +220,7 @@ fn the_view_of_groups_skips_hidden_records_with_a_marker() {
     let mut next = 0;
     eventually("the view ends with a marker", || {
         let request = fetch("__consumer_offsets", &[next], 1 << 20).with_max_wait_ms(0);
-        let found = tool.raw.call(12, &request).responses[0]
-            .partitions
-            .remove(0);
+        let found = tool.raw.call(12, &request).responses[0].partitions.remove(0);
         let (from, last) = (next, records(&found).pop());
         next = commits(&found, from).1;
         assert_eq!(last.as_ref().map_or(from, |it| it.offset + 1), next);
@@ -294,23 +231,15 @@ fn the_view_of_groups_skips_hidden_records_with_a_marker() {
 #[test]
 fn a_quiet_topic_does_not_delay_the_view_of_groups() {
     let broker = Broker::shared();
-    let (mut tool, mut monitor) = (
-        Member::new(broker.connect(), "mixed", None),
-        broker.connect(),
-    );
+    let (mut tool, mut monitor) = (Member::new(broker.connect(), "mixed", None), broker.connect());
     monitor.create("unwritten", 1, 1, &[]);
     eventually("an offset is stored", || tool.commit(9, "u", 1).is_ok());
     let (mut next, began) = (0, Instant::now());
     let mut await_commit = |offset| loop {
         let mut request = fetch("unwritten", &[0], 1 << 20);
-        request
-            .topics
-            .extend(fetch("__consumer_offsets", &[next], 1 << 20).topics);
+        request.topics.extend(fetch("__consumer_offsets", &[next], 1 << 20).topics);
         let (found, end) = commits(&monitor.call(12, &request).responses[1].partitions[0], next);
-        assert!(
-            began.elapsed().as_secs() < 25,
-            "it waited for the quiet topic"
-        );
+        assert!(began.elapsed().as_secs() < 25, "it waited for the quiet topic");
         next = end;
         if found.iter().any(|it| it.0 == "mixed" && it.1 == offset) {
             return;

@@ -45,21 +45,14 @@ impl Broker {
         eventually("the broker is listed", || {
             !raw.call(9, &MetadataRequest::default()).brokers.is_empty()
         });
-        Self {
-            listener,
-            cluster,
-            _dir: dir,
-        }
+        Self { listener, cluster, _dir: dir }
     }
 
     /// The bytes that the shards have returned to readers.
     fn read_size(&self) -> u64 {
         let observer = self.cluster.nodes()[0].as_ref().unwrap().observer();
         let node = runtime().block_on(observer.observe()).unwrap();
-        node.shards
-            .iter()
-            .map(|it| it.state.counters.read_bytes)
-            .sum()
+        node.shards.iter().map(|it| it.state.counters.read_bytes).sum()
     }
 
     fn connect(&self) -> Raw {

@@ -16,15 +16,8 @@ fn a_topic_can_serve_batches_uncompressed_and_wrong_offset_deltas_are_corrected(
     let broker = Broker::shared();
     let mut raw = broker.connect();
     raw.create("plain", 1, 1, &[("compression.type", "uncompressed")]);
-    assert_eq!(
-        send(&mut raw, "plain", &compressed(0, Compression::fast())),
-        (0, 0)
-    );
-    let second = Record {
-        offset: 1,
-        sequence: 0,
-        ..record("b")
-    };
+    assert_eq!(send(&mut raw, "plain", &compressed(0, Compression::fast())), (0, 0));
+    let second = Record { offset: 1, sequence: 0, ..record("b") };
     let mut misnumbered = encode(&[record("a"), second]).to_vec();
     // The last record ends with its offset delta, key, value and header count.
     let delta_at = misnumbered.len() - 5;
@@ -53,12 +46,7 @@ fn batches_that_kafka_refuses_are_refused() {
     let broker = Broker::shared();
     let mut raw = broker.connect();
     raw.create("strict", 1, 1, &[]);
-    raw.create(
-        "stamped",
-        1,
-        1,
-        &[("message.timestamp.type", "LogAppendTime")],
-    );
+    raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
     let batch = |attributes: u8, pieces: &[&[u8]]| {
         let mut batch = [&encode(&[record("")])[..HEADER_SIZE], &pieces.concat()].concat();
         batch[ATTRIBUTES_AT + 1] = attributes;
@@ -66,27 +54,11 @@ fn batches_that_kafka_refuses_are_refused() {
         batch
     };
     let plain: &[u8] = &padded_record(usize::MAX, 0);
-    let (lz4, linked) = (
-        b"\x04\x22\x4d\x18\x60\x40\x82",
-        b"\x04\x22\x4d\x18\x40\x40\xc0",
-    );
+    let (lz4, linked) = (b"\x04\x22\x4d\x18\x60\x40\x82", b"\x04\x22\x4d\x18\x40\x40\xc0");
     let (stored, end): (&[u8], &[u8]) = (&[b"\x0a\0\0\x80", plain].concat(), &[0; 4]);
     // A value of 26 equal bytes, most of them from a match.
     let matched = |literals: u8| {
-        let first = [
-            0x7f,
-            64,
-            0,
-            0,
-            0,
-            1,
-            52,
-            b'v',
-            1,
-            0,
-            7 - literals,
-            literals << 4,
-        ];
+        let first = [0x7f, 64, 0, 0, 0, 1, 52, b'v', 1, 0, 7 - literals, literals << 4];
         let last = &b"vvvv\0"[usize::from(5 - literals)..];
         batch(3, &[lz4, &[12 + literals, 0, 0, 0], &first, last, end])
     };
@@ -104,10 +76,7 @@ fn batches_that_kafka_refuses_are_refused() {
     let distant = |window| {
         let start = b"\x48\0\0\xae\x20\0\0\0\x01\xa0\x20v";
         let (run, matched) = (b"\x02\x20\0v", b"\x4d\0\0\x08\0\x01\x54\0\x0b\x0c\0\x08");
-        batch(
-            4,
-            &[b"\x28\xb5\x2f\xfd\0", &[window], start, run, run, matched],
-        )
+        batch(4, &[b"\x28\xb5\x2f\xfd\0", &[window], start, run, run, matched])
     };
     let mut valid = vec![
         batch(1, &[&member]),
@@ -143,10 +112,7 @@ fn batches_that_kafka_refuses_are_refused() {
     let mut codes =
         |all: &[Vec<u8>]| Vec::from_iter(all.iter().map(|it| send(&mut raw, "strict", it).0));
     assert_eq!(codes(&valid), vec![0; valid.len()]);
-    assert_eq!(
-        codes(&invalid),
-        vec![Code::InvalidRecord.code(); invalid.len()]
-    );
+    assert_eq!(codes(&invalid), vec![Code::InvalidRecord.code(); invalid.len()]);
 
     let stamped = send(&mut raw, "stamped", &batch(8, &[plain]));
     assert_eq!(stamped.0, Code::InvalidTimestamp.code());

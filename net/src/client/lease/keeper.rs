@@ -156,24 +156,15 @@ async fn renew(shared: Arc<Shared>, batch: BTreeMap<u64, Kept>) {
     let Some(ttl) = batch.values().map(|kept| kept.ttl).min() else {
         return;
     };
-    let command = Command::RenewAll(
-        batch
-            .iter()
-            .map(|(id, kept)| (kept.name.clone(), *id))
-            .collect(),
-    );
+    let command =
+        Command::RenewAll(batch.iter().map(|(id, kept)| (kept.name.clone(), *id)).collect());
     let (request, sent_at) = (Request::lease(command), clock::now());
-    let answer = shared
-        .calls
-        .call::<(Answer, u64)>(request, hedge(ttl))
-        .await;
+    let answer = shared.calls.call::<(Answer, u64)>(request, hedge(ttl)).await;
     for (id, kept) in &batch {
         if let Ok((Answer::Missing(missing), _)) = &answer {
             // An extension wakes nobody: a waiter checks again when its timer fires.
             kept.tenure.send_if_modified(|tenure| {
-                tenure
-                    .iter_mut()
-                    .for_each(|it| it.renewed(clock::now(), sent_at));
+                tenure.iter_mut().for_each(|it| it.renewed(clock::now(), sent_at));
                 tenure.take_if(|_| missing.contains(id)).is_some()
             });
         }

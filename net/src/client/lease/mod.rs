@@ -126,9 +126,7 @@ impl Client {
                 if let Some(info) = info.filter(|info| info.claim == lease.claim) {
                     return lease.won(info.token);
                 }
-                let watched = self
-                    .watch_lease(name, offset, Until::HeldBy(lease.claim))
-                    .await;
+                let watched = self.watch_lease(name, offset, Until::HeldBy(lease.claim)).await;
                 if let Err(error @ (CatalogError::Refused(_) | CatalogError::Closed)) = watched {
                     return Err(error.into());
                 }
@@ -151,12 +149,7 @@ impl Client {
     /// Follows who holds a lease, without competing for it.
     #[must_use]
     pub fn observe(&self, name: &str) -> Observer {
-        Observer {
-            client: self.clone(),
-            name: name.to_owned(),
-            token: u64::MAX,
-            latest: None,
-        }
+        Observer { client: self.clone(), name: name.to_owned(), token: u64::MAX, latest: None }
     }
 
     /// Takes a lease that the caller renews by itself. If `holder` already has it from this call, it
@@ -167,36 +160,18 @@ impl Client {
         holder: &str,
         ttl: Duration,
     ) -> Result<LeaseInfo, LeaseError> {
-        Ok(self
-            .lease_command(acquire(name, NAMED_CLAIM, holder, ttl, false), HEDGE_MAX)
-            .await?
-            .0)
+        Ok(self.lease_command(acquire(name, NAMED_CLAIM, holder, ttl, false), HEDGE_MAX).await?.0)
     }
 
     /// Restarts the TTL of a lease.
     pub async fn renew_lease(&self, name: &str, owner: Owner) -> Result<LeaseInfo, LeaseError> {
-        Ok(self
-            .lease_command(
-                Command::Renew {
-                    name: name.to_owned(),
-                    owner,
-                },
-                HEDGE_MAX,
-            )
-            .await?
-            .0)
+        Ok(self.lease_command(Command::Renew { name: name.to_owned(), owner }, HEDGE_MAX).await?.0)
     }
 
     /// Ends a lease at once. Its holder must have stopped acting on it.
     pub async fn release_lease(&self, name: &str, owner: Owner) -> Result<LeaseInfo, LeaseError> {
         Ok(self
-            .lease_command(
-                Command::Release {
-                    name: name.to_owned(),
-                    owner,
-                },
-                HEDGE_MAX,
-            )
+            .lease_command(Command::Release { name: name.to_owned(), owner }, HEDGE_MAX)
             .await?
             .0)
     }
@@ -209,10 +184,7 @@ impl Client {
     /// The held leases whose names start with `prefix`, by name. Other leases add no cost.
     #[doc(hidden)]
     pub async fn leases_with_prefix(&self, prefix: &str) -> Result<Vec<LeaseInfo>, LeaseError> {
-        match self
-            .query(Request::LeasesWithPrefix(prefix.to_owned()))
-            .await
-        {
+        match self.query(Request::LeasesWithPrefix(prefix.to_owned())).await {
             // Release 0.1.1 does not know the request.
             Err(CatalogError::Refused(it)) if it.check == Check::Invalid => {
                 let mut leases = self.leases().await?;
@@ -229,12 +201,7 @@ impl Client {
         hedge: Duration,
     ) -> Result<(LeaseInfo, u64), LeaseError> {
         command.check()?;
-        match self
-            .shared()
-            .calls
-            .call(Request::lease(command), hedge)
-            .await?
-        {
+        match self.shared().calls.call(Request::lease(command), hedge).await? {
             (Answer::Lease(info), offset) => Ok((info, offset)),
             (Answer::Refused(refusal), _) => Err(refusal.into()),
             (Answer::Missing(_), _) => Err(LeaseRefusal::UnknownLease.into()),
@@ -247,21 +214,14 @@ impl Client {
         offset: u64,
         until: Until,
     ) -> Result<(Option<LeaseInfo>, u64), CatalogError> {
-        let watched = self.query(Request::WatchLease {
-            name: name.to_owned(),
-            offset,
-            until,
-        });
+        let watched = self.query(Request::WatchLease { name: name.to_owned(), offset, until });
         self.shared().calls.unless_closed(watched).await?
     }
 
     /// Publishes each answer about a lease, until an error that waiting does not cure.
     async fn follow_lease(&self, name: &str, latest: &watch::Sender<Observed>) {
         let (mut token, mut offset) = (u64::MAX, 0);
-        while !matches!(
-            *latest.borrow(),
-            Err(CatalogError::Refused(_) | CatalogError::Closed)
-        ) {
+        while !matches!(*latest.borrow(), Err(CatalogError::Refused(_) | CatalogError::Closed)) {
             let until = Until::TokenIsNot(std::mem::replace(&mut token, u64::MAX));
             let observed = match self.watch_lease(name, offset, until).await {
                 Ok((info, at)) => {
@@ -279,13 +239,7 @@ impl Client {
 #[must_use]
 pub fn acquire(name: &str, claim: u64, holder: &str, ttl: Duration, queue: bool) -> Command {
     let ttl_ms = nanos(ttl).0.div_ceil(1_000_000);
-    Command::Acquire {
-        name: name.to_owned(),
-        claim,
-        holder: holder.to_owned(),
-        ttl_ms,
-        queue,
-    }
+    Command::Acquire { name: name.to_owned(), claim, holder: holder.to_owned(), ttl_ms, queue }
 }
 
 /// A renewal has time to try several nodes before the lease ends.
@@ -343,9 +297,7 @@ impl Lease {
     #[must_use]
     pub fn remaining(&self) -> Duration {
         Duration::from_nanos(
-            self.tenure
-                .borrow()
-                .map_or(0, |it| it.ends_at().since(clock::now()).0),
+            self.tenure.borrow().map_or(0, |it| it.ends_at().since(clock::now()).0),
         )
     }
 
@@ -363,11 +315,7 @@ impl Lease {
     /// Completes when at most `notice` remains, for work that takes time to stop. Cancel safe.
     pub async fn ends_within(&self, notice: Duration) {
         let mut changes = self.tenure.subscribe();
-        while let Some(left) = self
-            .remaining()
-            .checked_sub(notice)
-            .filter(|left| !left.is_zero())
-        {
+        while let Some(left) = self.remaining().checked_sub(notice).filter(|left| !left.is_zero()) {
             let _ = tokio::time::timeout(left.min(CLOCK_CHECK_INTERVAL), changes.changed()).await;
         }
     }

@@ -57,11 +57,7 @@ impl Client {
     /// A handle to the log of this name, which need not exist yet. Sends no request.
     #[must_use]
     pub fn log(&self, name: &str) -> Log {
-        Log {
-            client: self.clone(),
-            name: name.into(),
-            queue: Arc::default(),
-        }
+        Log { client: self.clone(), name: name.into(), queue: Arc::default() }
     }
 }
 

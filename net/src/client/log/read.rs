@@ -45,9 +45,7 @@ impl Tail {
             }
             start => start,
         };
-        let (cursor, _) = client
-            .open_cursor(name, start, Isolation::Committed)
-            .await?;
+        let (cursor, _) = client.open_cursor(name, start, Isolation::Committed).await?;
         Ok(Self::of(log, cursor))
     }
 

@@ -32,10 +32,7 @@ impl<T: Into<Bytes>> From<T> for Record {
 impl Record {
     /// A record with only a value.
     pub fn new(value: impl Into<Bytes>) -> Self {
-        Self {
-            value: Some(value.into()),
-            ..Self::default()
-        }
+        Self { value: Some(value.into()), ..Self::default() }
     }
 
     /// A record without a value, which deletes its key from a compacted log.
@@ -70,11 +67,7 @@ impl Record {
         str::from_utf8(self.value.as_ref()?).ok()
     }
 
-    pub(super) fn from_stored(
-        StoredMessage {
-            offset, message, ..
-        }: StoredMessage,
-    ) -> Self {
+    pub(super) fn from_stored(StoredMessage { offset, message, .. }: StoredMessage) -> Self {
         Self {
             offset,
             key: message.key,

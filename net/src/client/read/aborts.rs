@@ -55,11 +55,7 @@ impl Client {
             };
             // A new leader may not know yet that the blocks are committed.
             for mode in [ReadMode::Committed, ReadMode::Linearizable] {
-                let request = ReadRequest {
-                    mode,
-                    reader,
-                    ..ReadRequest::new(offset, size_max)
-                };
+                let request = ReadRequest { mode, reader, ..ReadRequest::new(offset, size_max) };
                 let outline = match self.read_within(log, request, wait).await {
                     Err(FetchError::BeyondEnd { .. }) => continue,
                     Err(FetchError::Damaged) if search.on_damage() => continue 'search,

@@ -92,11 +92,7 @@ impl Client {
                 let mut request = ReadRequest::new(index, FETCH_SIZE_MAX);
                 (request.isolation, request.fails_fast) = (Isolation::Fragment, stub.fails_fast);
                 request.reader = stub.reader;
-                let wait = if stub.fails_fast {
-                    ARCHIVE_WAIT
-                } else {
-                    Duration::ZERO
-                };
+                let wait = if stub.fails_fast { ARCHIVE_WAIT } else { Duration::ZERO };
                 request.mode = match stub.mode {
                     ReadMode::AnyReplica => stub.mode,
                     _ => ReadMode::Committed,

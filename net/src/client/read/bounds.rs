@@ -79,11 +79,9 @@ impl Client {
                     end: page.bounds.end,
                     open: page.stability.map(|it| it.open),
                 }),
-                Err(FetchError::BeyondEnd { end_offset: end }) => Ok(Ends {
-                    stable_end: end,
-                    end,
-                    open: None,
-                }),
+                Err(FetchError::BeyondEnd { end_offset: end }) => {
+                    Ok(Ends { stable_end: end, end, open: None })
+                }
                 Err(error) => Err(error),
             }
         }
@@ -120,9 +118,5 @@ impl Client {
 }
 
 fn empty_request(from: u64, mode: ReadMode, isolation: Isolation) -> ReadRequest {
-    ReadRequest {
-        mode,
-        isolation,
-        ..ReadRequest::new(from, 0)
-    }
+    ReadRequest { mode, isolation, ..ReadRequest::new(from, 0) }
 }

@@ -72,8 +72,7 @@ impl Compacted {
         first_offset: u64,
         time: i64,
     ) -> Result<Result<u64, u64>, FetchError> {
-        self.finish(compaction::find_time(self, first_offset, time))
-            .await
+        self.finish(compaction::find_time(self, first_offset, time)).await
     }
 
     pub(in crate::client) async fn trim_both(&self, before: u64) -> Result<u64, FetchError> {
@@ -141,10 +140,7 @@ impl Logs for Compacted {
         };
         let bounds = self.client.bounds_at(self.main, mode, PAST_END);
         let bounds = bounds.await.map_err(failed)?;
-        Ok(Offsets {
-            stored: bounds.start..bounds.end,
-            stable_end: bounds.stable_end,
-        })
+        Ok(Offsets { stored: bounds.start..bounds.end, stable_end: bounds.stable_end })
     }
 
     async fn read(&self, from: u64, size: u32) -> Outcome<compaction::Page> {
@@ -175,11 +171,7 @@ impl Logs for Compacted {
 
     async fn trim(&self, before: u64) -> Outcome<()> {
         // This only frees what a manifest has replaced, which a fenced writer may do too.
-        let trimmed = self
-            .client
-            .with_token(0)
-            .trim_group(self.main, before)
-            .await;
+        let trimmed = self.client.with_token(0).trim_group(self.main, before).await;
         trimmed.map(drop).map_err(failed)
     }
 
@@ -207,11 +199,7 @@ impl Logs for Compacted {
             reader: self.reader,
             ..ReadRequest::new(from, size)
         };
-        let page = self
-            .client
-            .read_stored(self.kept, request)
-            .await
-            .map_err(failed)?;
+        let page = self.client.read_stored(self.kept, request).await.map_err(failed)?;
         let page = self.client.complete(page).await.map_err(failed)?;
         *lock(&self.kept_end) = Some(page.bounds.end).filter(|_| !self.borrows);
         Append::of_parts(page.parts().map_err(failed)?.to_vec()).ok_or(Error::Malformed)

@@ -186,10 +186,7 @@ impl Cursor {
     async fn take_ahead(&mut self) -> Option<PendingPage> {
         let ahead = (self.ahead.as_mut()).filter(|_| matches!(self.step, Step::Follow))?;
         let mut page = ahead.take(self.from).await?;
-        let request = ReadRequest {
-            from: self.from,
-            ..ahead.request
-        };
+        let request = ReadRequest { from: self.from, ..ahead.request };
         page.origin = (page.fragments()).map(|_| Box::new((self.log.clone(), request)));
         let client = self.client.clone();
         Some(PendingPage::new(async move {

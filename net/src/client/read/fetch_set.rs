@@ -87,12 +87,7 @@ impl FetchSet {
             waker.wake_by_ref();
             self.logs.insert(
                 log.to_owned(),
-                Position {
-                    group: self.client.group(log),
-                    from,
-                    pending: None,
-                    waker,
-                },
+                Position { group: self.client.group(log), from, pending: None, waker },
             );
         }
     }
@@ -133,16 +128,10 @@ impl FetchSet {
                 }
                 results.push((log.to_string(), result));
             }
-            if results.is_empty() {
-                Poll::Pending
-            } else {
-                Poll::Ready(results)
-            }
+            if results.is_empty() { Poll::Pending } else { Poll::Ready(results) }
         });
         // Tokio's budget would otherwise starve the last logs of a large set.
-        tokio::time::timeout(wait, tokio::task::unconstrained(any))
-            .await
-            .unwrap_or_default()
+        tokio::time::timeout(wait, tokio::task::unconstrained(any)).await.unwrap_or_default()
     }
 }
 

@@ -268,10 +268,7 @@ impl Compacted {
             Kept::Resume(at) => Page::kept(self.main, at, bounds, Vec::new()),
             Kept::Trimmed(first_offset) => return Err(FetchError::Trimmed { first_offset }),
         };
-        page.cleaned = Some(Cleaned {
-            kept_end: view.kept_end(),
-            stable_end: bounds.stable_end,
-        });
+        page.cleaned = Some(Cleaned { kept_end: view.kept_end(), stable_end: bounds.stable_end });
         Ok(page)
     }
 }

@@ -155,10 +155,7 @@ impl Decode for Record {
     }
 
     fn from_message(stored: StoredMessage) -> Self {
-        Self {
-            offset: stored.offset,
-            bytes: stored.message.value.unwrap_or_default(),
-        }
+        Self { offset: stored.offset, bytes: stored.message.value.unwrap_or_default() }
     }
 
     fn from_reply(
@@ -166,10 +163,10 @@ impl Decode for Record {
         log: GroupId,
         from: Offset,
     ) -> Result<Vec<Self>, BadBlocks> {
-        let records = reply.records(log, from)?.into_iter().map(|it| Self {
-            offset: it.offset.0,
-            bytes: it.bytes,
-        });
+        let records = reply
+            .records(log, from)?
+            .into_iter()
+            .map(|it| Self { offset: it.offset.0, bytes: it.bytes });
         Ok(records.collect())
     }
 }
@@ -229,11 +226,7 @@ impl Client {
             let (start, end) = (reply.first_offset.0, reply.end_offset.0);
             // A trim can pass the start of an open transaction.
             let stable_end = (stability.as_ref()).map_or(end, |it| it.stable_end.max(start));
-            let bounds = Bounds {
-                start,
-                stable_end,
-                end,
-            };
+            let bounds = Bounds { start, stable_end, end };
             Ok(Page {
                 stability,
                 mode: request.mode,
@@ -290,10 +283,7 @@ impl Page {
 
     /// Records that compaction has kept.
     pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<Records>) -> Self {
-        Self {
-            kept,
-            ..Self::empty(log, from, bounds)
-        }
+        Self { kept, ..Self::empty(log, from, bounds) }
     }
 
     /// If it has records that compaction has kept, it has no others. They need no validation.
@@ -352,11 +342,7 @@ impl Page {
     /// Makes a stored page the answer for another offset of its extent.
     pub(super) fn starting_at(self, from: u64) -> Self {
         let parts = OnceLock::new();
-        Self {
-            from,
-            parts,
-            ..self
-        }
+        Self { from, parts, ..self }
     }
 
     pub(super) fn set_body(&mut self, body: Bytes) {

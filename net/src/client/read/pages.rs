@@ -68,10 +68,7 @@ impl Pages {
         if let Some(page) = self.rest.take().filter(holds_from) {
             return Ok(page.starting_at(from));
         }
-        let request = ReadRequest {
-            from,
-            ..self.request
-        };
+        let request = ReadRequest { from, ..self.request };
         let page = match self.take(from).await {
             Some(page) => page,
             None => self.client.read_stored(self.log, request).await?,
@@ -144,11 +141,7 @@ impl Pages {
 
     fn fill(&mut self, from: u64) {
         self.ahead.fill(from..self.end, |from, size_max| {
-            let request = ReadRequest {
-                from,
-                size_max,
-                ..self.request
-            };
+            let request = ReadRequest { from, size_max, ..self.request };
             Fetch::Pending(PendingPage::new(self.client.read_stored(self.log, request)))
         });
     }

@@ -64,11 +64,7 @@ impl Range {
 
     /// Where a cursor at `from` stops. One that reads on at the range's end follows the log.
     pub(super) fn limit(&self, from: u64) -> u64 {
-        if from < self.end_max {
-            self.end_max
-        } else {
-            u64::MAX
-        }
+        if from < self.end_max { self.end_max } else { u64::MAX }
     }
 
     pub(super) fn extend(&mut self, end: u64) {
@@ -173,10 +169,8 @@ impl Cursor {
         if !self.is_at_end() {
             return Ok(());
         }
-        let request = ReadRequest {
-            mode: ReadMode::Committed,
-            ..ReadRequest::new(self.offset(), 0)
-        };
+        let request =
+            ReadRequest { mode: ReadMode::Committed, ..ReadRequest::new(self.offset(), 0) };
         let id = self.id()?;
         match self.client.read_stored(id, request).await {
             Err(error @ FetchError::Denied) => Err(error),

@@ -92,10 +92,7 @@ impl Client {
         from: u64,
         size_max: u32,
     ) -> Fetched<R> {
-        let request = ReadRequest {
-            isolation,
-            ..ReadRequest::new(from, size_max)
-        };
+        let request = ReadRequest { isolation, ..ReadRequest::new(from, size_max) };
         let (records, next) = match self.read_page(log, id, request).await {
             Err(FetchError::Trimmed { first_offset }) => (Vec::<R>::new(), first_offset),
             page => page?.decode()?,
@@ -124,10 +121,7 @@ async fn forward<R, T, F: Future<Output = Fetched<R>>>(
         next = fetched.get(wanted).map_or(end.min(range.end), |it| it.0);
         records.extend(fetched.iter().take(wanted).map(&show));
     }
-    Ok(Scan {
-        records,
-        offsets: range.start..next,
-    })
+    Ok(Scan { records, offsets: range.start..next })
 }
 
 /// Fetches only go forward, so this guesses where one must begin to reach the records found so far.
@@ -169,17 +163,10 @@ async fn backward<R, T, F: Future<Output = Fetched<R>>>(
             fell_short_at = None;
         }
         let surplus = fetched.len().saturating_sub(count - records.len());
-        start = if surplus > 0 {
-            fetched[surplus].0
-        } else {
-            from
-        };
+        start = if surplus > 0 { fetched[surplus].0 } else { from };
         records.splice(..0, fetched[surplus..].iter().map(&show));
     }
-    Ok(Scan {
-        records,
-        offsets: start..range.end,
-    })
+    Ok(Scan { records, offsets: start..range.end })
 }
 
 #[cfg(test)]

@@ -32,13 +32,9 @@ impl Damage {
     /// The next offset to read: after the damage, then before it, and then in its largest gap.
     fn probe(&mut self, range: Range<u64>) -> Option<u64> {
         let damaged = self.offsets.range(range.clone()).copied();
-        let starts = [range.start]
-            .into_iter()
-            .chain(damaged.clone().map(|it| it + 1));
+        let starts = [range.start].into_iter().chain(damaged.clone().map(|it| it + 1));
         let gaps = Vec::from_iter(starts.zip(damaged.chain([range.end])));
-        let outer = [gaps[gaps.len() - 1], gaps[0]]
-            .into_iter()
-            .find(|it| it.0 < it.1);
+        let outer = [gaps[gaps.len() - 1], gaps[0]].into_iter().find(|it| it.0 < it.1);
         self.inner_count += u32::from(outer.is_none());
         let inner = gaps.into_iter().max_by_key(|it| it.1 - it.0);
         let gap =
@@ -76,8 +72,7 @@ impl Client {
         log: &str,
         timestamp: i64,
     ) -> Result<Option<u64>, FetchError> {
-        self.offset_at_time_within(log, timestamp, self.shared().calls.timeout)
-            .await
+        self.offset_at_time_within(log, timestamp, self.shared().calls.timeout).await
     }
 
     /// The same, where each read that needs the archive waits for up to `wait`.
@@ -112,10 +107,7 @@ impl Client {
             };
             let wait = if may_be_local { Duration::ZERO } else { wait };
             let (started, limit) = (tokio::time::Instant::now(), self.shared().calls.timeout);
-            let page = match self
-                .read_within(group, ReadRequest::new(from, size_max), wait)
-                .await
-            {
+            let page = match self.read_within(group, ReadRequest::new(from, size_max), wait).await {
                 Err(FetchError::Unavailable) if may_be_local => {
                     archived_end = from + 1;
                     continue;
@@ -159,9 +151,7 @@ impl Client {
                 page => page?,
             };
             let (messages, _) = page.decode::<StoredMessage>()?;
-            if let Some(found) = messages
-                .iter()
-                .find(|it| it.message.timestamp >= Some(timestamp))
+            if let Some(found) = messages.iter().find(|it| it.message.timestamp >= Some(timestamp))
             {
                 return Ok(Some(found.offset));
             }

@@ -48,11 +48,7 @@ pub(super) fn count(add: impl FnOnce(&mut Counts)) {
 /// The directory is on the build's disk, because a node refuses a tmpfs.
 async fn start() -> (Client, Cluster, TempDir) {
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let options = ClusterOptions {
-        node_count: 1,
-        logs: vec!["a".into()],
-        ..Default::default()
-    };
+    let options = ClusterOptions { node_count: 1, logs: vec!["a".into()], ..Default::default() };
     let cluster = Cluster::start(dir.path(), options).unwrap();
     let builder = Client::builder().endpoints(cluster.endpoints());
     let client = builder.request_timeout(TIMEOUT).connect().await.unwrap();
@@ -136,14 +132,7 @@ async fn a_range_of_a_compacted_log_grows_only_if_a_run_may_have_replaced_its_re
     append_and_compact(&client, &["a", "b", "a", "z"]).await;
     let overtaken = log.read(..).await.unwrap();
     append_and_compact(&client, &["b", "y"]).await;
-    let offsets = Vec::from_iter(
-        overtaken
-            .collect()
-            .await
-            .unwrap()
-            .iter()
-            .map(|it| it.offset),
-    );
+    let offsets = Vec::from_iter(overtaken.collect().await.unwrap().iter().map(|it| it.offset));
     assert_eq!(offsets, [2, 3, 4, 5]);
 
     // The cleaner runs now and then, so only most ranges keep their end.
@@ -214,9 +203,7 @@ async fn a_far_reader_has_several_fetches_in_flight_and_wastes_little() {
     let (mut pages, mut from) = (far.pages(far.log_id("a").unwrap(), Isolation::None), 0);
     while from < 400 {
         let mut object = Builder::new(from, 2_500_000);
-        far.fill_from_pages(&mut pages, &mut object, 400)
-            .await
-            .unwrap();
+        far.fill_from_pages(&mut pages, &mut object, 400).await.unwrap();
         from = object.end();
     }
     for counts in [counts, COUNTS.take()] {

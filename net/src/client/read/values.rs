@@ -45,22 +45,14 @@ pub struct Messages {
 impl Fetched {
     fn of(page: Page) -> Result<Self, FetchError> {
         let Bounds { start, end, .. } = page.bounds;
-        Ok(Self {
-            records: page.decode()?.0,
-            end_offset: end,
-            first_offset: start,
-        })
+        Ok(Self { records: page.decode()?.0, end_offset: end, first_offset: start })
     }
 }
 
 impl Messages {
     pub(super) fn of(page: Page) -> Result<Self, FetchError> {
         let Bounds { start, end, .. } = page.bounds;
-        Ok(Self {
-            messages: page.decode()?.0,
-            end_offset: end,
-            first_offset: start,
-        })
+        Ok(Self { messages: page.decode()?.0, end_offset: end, first_offset: start })
     }
 }
 
@@ -107,21 +99,14 @@ impl Client {
         wait: Duration,
         mode: ReadMode,
     ) -> Result<impl Future<Output = Result<Page, FetchError>> + Send + use<>, FetchError> {
-        let request = ReadRequest {
-            wait,
-            mode,
-            ..ReadRequest::new(from, size_max)
-        };
+        let request = ReadRequest { wait, mode, ..ReadRequest::new(from, size_max) };
         Ok(self.read_page(log, self.known_id(log)?, request))
     }
 
     /// Follows a log from an offset on, including the records of open and aborted Kafka transactions.
     #[must_use]
     pub fn tail(&self, log: &str, from: u64) -> Tail {
-        Tail {
-            cursor: self.cursor(log, from, Isolation::None),
-            fetched: VecDeque::new(),
-        }
+        Tail { cursor: self.cursor(log, from, Isolation::None), fetched: VecDeque::new() }
     }
 }
 

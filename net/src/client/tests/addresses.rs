@@ -54,9 +54,7 @@ async fn the_working_address_of_a_name_is_found_behind_broken_ones() {
         )
     };
     let greeted = timeout(ms(20_000), dial(addresses)).await.unwrap().unwrap();
-    let Stream::Tcp(stream) = greeted.stream else {
-        panic!("no node runs in this process")
-    };
+    let Stream::Tcp(stream) = greeted.stream else { panic!("no node runs in this process") };
     assert_eq!(stream.peer_addr().unwrap(), cluster.addresses[2]);
     let error = dial(Vec::new()).await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
@@ -67,28 +65,17 @@ async fn the_builder_validates_endpoints_and_timeouts() {
     let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let list = format!(" {} ,", cluster.endpoint(0));
     let builder = || Client::builder().endpoints(list.split(','));
-    for bad in [
-        "localhost",
-        "localhost:0",
-        ":7401",
-        "::1",
-        "http://localhost:1",
-    ] {
+    for bad in ["localhost", "localhost:0", ":7401", "::1", "http://localhost:1"] {
         let error = builder().endpoints([bad]).connect().await.unwrap_err();
         assert!(
             matches!(&error, ConnectError::InvalidEndpoint { endpoint, .. } if endpoint == bad),
             "{error}"
         );
     }
-    for zero in [
-        builder().append_timeout(ms(0)),
-        builder().request_timeout(ms(0)),
-    ] {
+    for zero in [builder().append_timeout(ms(0)), builder().request_timeout(ms(0))] {
         assert_eq!(zero.connect().await.unwrap_err(), ConnectError::ZeroTimeout);
     }
-    let unlimited = builder()
-        .append_timeout(Duration::MAX)
-        .request_timeout(Duration::MAX);
+    let unlimited = builder().append_timeout(Duration::MAX).request_timeout(Duration::MAX);
     let client = unlimited.connect().await.unwrap();
     assert_eq!(offset(client.append("log-0", "a").await), 0);
     assert_eq!(client.end_offset("log-0").await, Ok(1));

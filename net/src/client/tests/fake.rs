@@ -79,9 +79,7 @@ impl Log {
         if let Some(kept) = own.clone().find(|kept| kept.sequence == header.sequence.0) {
             return Some(kept.offset);
         }
-        let next = own
-            .next()
-            .map_or(0, |k| k.sequence + u64::from(k.record_count));
+        let next = own.next().map_or(0, |k| k.sequence + u64::from(k.record_count));
         if header.sequence.0 != next {
             return None;
         }
@@ -149,11 +147,7 @@ impl Cluster {
                 }
             });
         }
-        Self {
-            log,
-            behaviours,
-            addresses,
-        }
+        Self { log, behaviours, addresses }
     }
 
     pub(super) fn endpoint(&self, place: usize) -> String {
@@ -271,24 +265,17 @@ impl Node {
     }
 
     fn welcome(&self) -> Welcome {
-        let nodes = self
-            .addresses
-            .iter()
-            .zip(1..)
-            .map(|(address, id)| NodeAddress {
-                id,
-                name: format!("node-{id}").into_bytes(),
-                address: address.to_string().into_bytes(),
-            });
+        let nodes = self.addresses.iter().zip(1..).map(|(address, id)| NodeAddress {
+            id,
+            name: format!("node-{id}").into_bytes(),
+            address: address.to_string().into_bytes(),
+        });
         Welcome {
             cluster: CLUSTER.0.to_le_bytes(),
             node: self.id,
             cluster_name: b"fake".to_vec(),
             nodes: nodes.collect(),
-            logs: vec![LogName {
-                group: GROUP.0,
-                name: b"log-0".to_vec(),
-            }],
+            logs: vec![LogName { group: GROUP.0, name: b"log-0".to_vec() }],
             version: 1,
         }
     }
@@ -360,10 +347,7 @@ impl Node {
         } else if fetch.from < log.end {
             blocks = &log.blocks;
         }
-        let claim = PayloadClaim {
-            size: blocks.len() as u32,
-            sum: 0,
-        };
+        let claim = PayloadClaim { size: blocks.len() as u32, sum: 0 };
         writer.write_with_payload(&reply, claim, out);
         out.extend_from_slice(blocks);
         out.extend_from_slice(padding(blocks.len()));

@@ -11,10 +11,7 @@ async fn nothing_is_stored_behind_an_oversized_record_when_stopping_on_failure()
     let client = builder.stop_on_failure().connect().await.unwrap();
     let before = client.enqueue("log-0", "before").await;
     let refused = Outcome::NotCommitted(NotCommittedReason::RecordTooLarge);
-    assert_eq!(
-        client.append("log-0", vec![0; RECORD_SIZE_MAX + 1]).await,
-        refused
-    );
+    assert_eq!(client.append("log-0", vec![0; RECORD_SIZE_MAX + 1]).await, refused);
     assert_eq!(client.append("log-0", "after").await, refused);
     assert_eq!(offset(before.await), 0);
     assert_eq!(client.end_offset("log-0").await, Ok(1));
@@ -48,11 +45,7 @@ async fn a_tail_reports_a_restored_log_whether_it_is_shorter_or_longer() {
         for _ in 0..2 {
             let rewound = Err(FetchError::Rewound { offset: 3 });
             assert_eq!(from_start.next().await, rewound, "{count} records");
-            assert_eq!(
-                from_end.follow::<Record>().await.err(),
-                rewound.err(),
-                "{count} records"
-            );
+            assert_eq!(from_end.follow::<Record>().await.err(), rewound.err(), "{count} records");
         }
     }
 }

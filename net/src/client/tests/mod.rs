@@ -44,10 +44,7 @@ async fn records_are_appended_in_order_and_read_back() {
         assert_eq!(offset(pending.await), number);
     }
     let mode = ReadMode::Committed;
-    let fetched = client
-        .fetch("log-0", 3, 1 << 20, ms(0), mode)
-        .await
-        .unwrap();
+    let fetched = client.fetch("log-0", 3, 1 << 20, ms(0), mode).await.unwrap();
     assert_eq!(fetched.end_offset, 1_000);
     assert_eq!(fetched.records.len(), 997);
     let offsets: Vec<u64> = fetched.records.iter().map(|record| record.offset).collect();
@@ -60,11 +57,7 @@ async fn records_are_appended_in_order_and_read_back() {
 
 #[tokio::test]
 async fn a_redirect_leads_to_the_leader() {
-    let behaviours = [
-        Behaviour::Follows(3),
-        Behaviour::Follows(3),
-        Behaviour::Leads,
-    ];
+    let behaviours = [Behaviour::Follows(3), Behaviour::Follows(3), Behaviour::Leads];
     let cluster = Cluster::start(&behaviours).await;
     let client = connect(&cluster, 0).await;
     assert_eq!(offset(client.append("log-0", "a").await), 0);
@@ -108,11 +101,7 @@ async fn requests_to_a_silent_node_time_out() {
 
 #[tokio::test]
 async fn appends_fail_over_from_a_frozen_leader() {
-    let behaviours = [
-        Behaviour::Leads,
-        Behaviour::Follows(1),
-        Behaviour::Follows(1),
-    ];
+    let behaviours = [Behaviour::Leads, Behaviour::Follows(1), Behaviour::Follows(1)];
     let cluster = Cluster::start(&behaviours).await;
     let client = connect(&cluster, 0).await;
     let mut tail = client.tail("log-0", 0);
@@ -153,11 +142,7 @@ async fn invalid_bytes_give_a_typed_error() {
         let cluster = Cluster::start(&[Behaviour::Garbage(bytes)]).await;
         let builder = Client::builder().endpoints([cluster.endpoint(0)]);
         let start = Instant::now();
-        let error = builder
-            .request_timeout(ms(1_500))
-            .connect()
-            .await
-            .unwrap_err();
+        let error = builder.request_timeout(ms(1_500)).connect().await.unwrap_err();
         let ConnectError::Unreachable { faults } = error else {
             panic!("{error:?}");
         };
@@ -209,10 +194,7 @@ async fn invalid_requests_are_refused_locally() {
     assert_eq!(outcome, refused(NotCommittedReason::RecordTooLarge));
     let outcome = client.append("no-log", "a").await;
     assert_eq!(outcome, refused(NotCommittedReason::UnknownLog));
-    assert_eq!(
-        client.end_offset("no-log").await,
-        Err(FetchError::UnknownLog)
-    );
+    assert_eq!(client.end_offset("no-log").await, Err(FetchError::UnknownLog));
     let error = client.transfer_leadership("log-0", "nobody").await;
     assert_eq!(error, Err(TransferError::UnknownNode));
     let largest = vec![7; RECORD_SIZE_MAX];

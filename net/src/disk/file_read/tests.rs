@@ -64,11 +64,7 @@ impl Linked {
         let path = directory.segment_path(SEGMENT.0, SEGMENT.1);
         std::fs::create_dir(path.parent().unwrap()).unwrap();
         std::fs::write(&path, own).unwrap();
-        let linked = Self {
-            packs: Packs::open(&directory).unwrap(),
-            directory,
-            expected,
-        };
+        let linked = Self { packs: Packs::open(&directory).unwrap(), directory, expected };
         std::fs::write(linked.journal_path(), journal).unwrap();
         linked
     }
@@ -101,9 +97,7 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
             let mut done = Vec::new();
             ring.read(Token(1), file, position, size);
             ring.submit_and_wait(None, &mut done).unwrap();
-            let Outcome::Read(bytes) = done.remove(0).result? else {
-                panic!("not a read")
-            };
+            let Outcome::Read(bytes) = done.remove(0).result? else { panic!("not a read") };
             buffers.push(bytes.clone());
             Ok(bytes)
         });
@@ -118,14 +112,7 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
         let is_used = |buffer: &&Bytes| {
             (result.slices.iter()).any(|it| buffer.as_ptr_range().contains(&it.as_ptr()))
         };
-        assert!(
-            buffers
-                .iter()
-                .filter(is_used)
-                .map(Bytes::len)
-                .sum::<usize>()
-                < 3 << 19
-        );
+        assert!(buffers.iter().filter(is_used).map(Bytes::len).sum::<usize>() < 3 << 19);
     }
 }
 
@@ -133,9 +120,7 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
 fn a_lost_journal_file_does_not_shorten_a_linked_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut linked = Linked::new(dir.path(), Access::BufferedForDevelopmentOnly);
-    let journal = std::fs::File::options()
-        .write(true)
-        .open(linked.journal_path());
+    let journal = std::fs::File::options().write(true).open(linked.journal_path());
     journal.unwrap().set_len(96 + 10_000).unwrap();
     let end = linked.expected.len() - SECTOR_SIZE;
     linked.expected[HEAD_SIZE + 10_000..end].fill(0);

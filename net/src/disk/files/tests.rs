@@ -33,12 +33,7 @@ fn made(files: &mut Files, ring: &mut Ring, group: GroupId, number: u32) -> File
 
 /// Files with a limit of three open segments.
 fn files(directory: &Arc<Directory>, ring: &Ring) -> Files {
-    let files = Files::start(
-        Arc::clone(directory),
-        Vec::new(),
-        WriteMode::Plain,
-        ring.waker(),
-    );
+    let files = Files::start(Arc::clone(directory), Vec::new(), WriteMode::Plain, ring.waker());
     let mut files = files.expect("there is room");
     files.open_max = 3;
     files
@@ -59,18 +54,12 @@ fn only_idle_files_are_evicted_oldest_first() {
     }
     let begun = std::time::Instant::now();
     let again = made(&mut files, &mut ring, group, 0);
-    assert!(
-        begun.elapsed().as_secs() < 1,
-        "the process does not block on its own lock"
-    );
+    assert!(begun.elapsed().as_secs() < 1, "the process does not block on its own lock");
     assert!(active.is_shared() && again.is_shared());
     let open: Vec<_> = files.segments.keys().copied().collect();
     assert_eq!(open, [(group, 0), (GroupId(2), 4), (GroupId(2), 5)]);
     drop((active, again));
-    let source = |number| Source::Segment {
-        group: GroupId(2),
-        number,
-    };
+    let source = |number| Source::Segment { group: GroupId(2), number };
     drop(files.source(source(4)).expect("it is open"));
     drop(files.source(source(1)).expect("it opens again"));
     let open: Vec<_> = files.segments.keys().copied().collect();
@@ -80,14 +69,8 @@ fn only_idle_files_are_evicted_oldest_first() {
     let read_on = files.source(source(1)).expect("it is open");
     files.remove_segments(GroupId(2), 3);
     let begun = std::time::Instant::now();
-    assert!(matches!(
-        files.source(source(1)),
-        Err(DiskError::Missing { .. })
-    ));
-    assert!(
-        begun.elapsed().as_secs() < 1,
-        "the process does not block on its own lock"
-    );
+    assert!(matches!(files.source(source(1)), Err(DiskError::Missing { .. })));
+    assert!(begun.elapsed().as_secs() < 1, "the process does not block on its own lock");
     drop(read_on);
     files.remove_segments(GroupId(2), 5);
     files.remove_segments(group, 1);
@@ -129,19 +112,14 @@ fn a_segment_that_is_replaced_is_opened_once() {
     let old = made(&mut files, &mut ring, group, number);
     let source = Source::Segment { group, number };
     for is_seen_early in [false, true] {
-        directory
-            .mend_segment(group, number, 0, &[7; 4096])
-            .expect("there is room");
+        directory.mend_segment(group, number, 0, &[7; 4096]).expect("there is room");
         if is_seen_early {
             files.segments.clear();
         }
         files.rebuild(RebuildRequest {
             group,
             number,
-            step: RebuildStep::Replace {
-                write: SegmentWriteId(1),
-                keeps_old: false,
-            },
+            step: RebuildStep::Replace { write: SegmentWriteId(1), keeps_old: false },
         });
         let mut completions = Vec::new();
         let wait = std::time::Duration::from_secs(10);
@@ -153,10 +131,7 @@ fn a_segment_that_is_replaced_is_opened_once() {
         done.result.expect("there is room");
         let begun = std::time::Instant::now();
         let next = files.source(source).expect("it is there");
-        assert!(
-            begun.elapsed().as_secs() < 1,
-            "the process does not block on its own lock"
-        );
+        assert!(begun.elapsed().as_secs() < 1, "the process does not block on its own lock");
         assert!(directory.is_segment(group, number, &next));
         assert_eq!(directory.is_segment(group, number, &early), is_seen_early);
     }

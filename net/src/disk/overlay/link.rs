@@ -154,9 +154,7 @@ pub(in crate::disk) fn read_through_link(
         let mut failure = Ok(());
         let map = ExtentMap::find(|position, size| {
             let bytes = read_around_errors(file, position, size);
-            bytes
-                .inspect_err(|error| failure = Err(*error))
-                .unwrap_or_default()
+            bytes.inspect_err(|error| failure = Err(*error)).unwrap_or_default()
         });
         failure?;
         link.map.get_or_init(|| map);

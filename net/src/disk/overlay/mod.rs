@@ -42,11 +42,7 @@ impl Location {
 
     fn mapped(file: &File, map: &ExtentMap, range: Range<u64>) -> Option<Self> {
         let extents = map.adjacent_sources(range);
-        Some(Self {
-            file: Some(file.clone()),
-            zeros_from: Some(extents.last()?.end),
-            extents,
-        })
+        Some(Self { file: Some(file.clone()), zeros_from: Some(extents.last()?.end), extents })
     }
 }
 
@@ -66,23 +62,12 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     pub(crate) fn new(file: File, segment: Option<Segment>) -> Self {
-        Self {
-            file,
-            segment,
-            spans: None,
-            shared: None,
-            opened_count: 0,
-            is_for_fetch: false,
-        }
+        Self { file, segment, spans: None, shared: None, opened_count: 0, is_for_fetch: false }
     }
 
     pub(super) fn locate(&mut self, packs: &Packs, range: Range<u64>) -> Result<Location, IoError> {
         let (Range { start, mut end }, mut is_padded) = (range, false);
-        match self
-            .segment
-            .map(|it| packs.open_at(it, start))
-            .transpose()?
-        {
+        match self.segment.map(|it| packs.open_at(it, start)).transpose()? {
             Some(InPacks::Here { file, stored, size }) => {
                 self.opened_count += 1;
                 // Packs are written through the page cache.
@@ -94,11 +79,7 @@ impl Overlay {
                 let range = stored.start..stored.start + size.min(end - start);
                 // A pack omits a write's trailing zeros.
                 let zeros_from = Some(stored.end.min(range.end));
-                return Ok(Location {
-                    file,
-                    extents: Vec::from_iter([range]),
-                    zeros_from,
-                });
+                return Ok(Location { file, extents: Vec::from_iter([range]), zeros_from });
             }
             Some(InPacks::From(next)) => (end, is_padded) = (end.min(next), true),
             Some(InPacks::Nowhere) | None => {}

@@ -117,12 +117,8 @@ fn is_intact(path: &Path, part: u32) -> bool {
 fn sweep(before: &[Change], interruptions: [(usize, &'static [Change]); 2]) -> (usize, bool) {
     let home = tempfile::tempdir().unwrap();
     let directory = Directory::open(home.path(), Access::BufferedForDevelopmentOnly).unwrap();
-    let mut run = Run {
-        home: home.path().into(),
-        needed: BTreeMap::new(),
-        call_count: 0,
-        interruptions,
-    };
+    let mut run =
+        Run { home: home.path().into(), needed: BTreeMap::new(), call_count: 0, interruptions };
     (1..JOURNAL_FILE_COUNT).for_each(|slot| replace(&run.home.join(journal_name(slot)), &[]));
     run.apply(ReplaceJournal);
     before.iter().for_each(|change| run.apply(*change));

@@ -24,19 +24,9 @@ const STACK_SIZE: usize = 64 << 10;
 
 /// A system call's arguments.
 pub(super) enum FileCall {
-    Write {
-        fd: RawFd,
-        pieces: *const [libc::iovec],
-        position: u64,
-        flags: i32,
-    },
+    Write { fd: RawFd, pieces: *const [libc::iovec], position: u64, flags: i32 },
     Sync(RawFd),
-    Read {
-        fd: RawFd,
-        start: *mut u8,
-        size: u32,
-        position: u64,
-    },
+    Read { fd: RawFd, start: *mut u8, size: u32, position: u64 },
 }
 
 // SAFETY: the ring's thread does not touch the memory until the worker has reported the result.
@@ -61,12 +51,7 @@ impl FileCall {
 
     pub(super) fn read(read: &Read) -> Self {
         let (start, size, position) = read.remaining();
-        Self::Read {
-            fd: read.file.raw(),
-            start,
-            size,
-            position,
-        }
+        Self::Read { fd: read.file.raw(), start, size, position }
     }
 
     /// # Safety
@@ -75,22 +60,14 @@ impl FileCall {
         // SAFETY: the caller's guarantee covers these calls.
         result_of(unsafe {
             match self {
-                Self::Write {
-                    fd,
-                    pieces,
-                    position,
-                    flags,
-                } => {
+                Self::Write { fd, pieces, position, flags } => {
                     let count = i32::try_from(pieces.len()).expect("at most IOV_MAX");
                     libc::pwritev2(fd, pieces.cast(), count, position.cast_signed(), flags)
                 }
                 Self::Sync(fd) => libc::fdatasync(fd) as isize,
-                Self::Read {
-                    fd,
-                    start,
-                    size,
-                    position,
-                } => libc::pread(fd, start.cast(), size as usize, position.cast_signed()),
+                Self::Read { fd, start, size, position } => {
+                    libc::pread(fd, start.cast(), size as usize, position.cast_signed())
+                }
             }
         })
     }
@@ -171,11 +148,7 @@ impl Threads {
             eventfd: Arc::clone(eventfd),
             cpus: sched_getaffinity(None).ok(),
         };
-        let mut threads = Self {
-            queue,
-            worker,
-            count: 0,
-        };
+        let mut threads = Self { queue, worker, count: 0 };
         threads.spawn()?;
         Ok(threads)
     }

@@ -78,9 +78,9 @@ impl Engine {
             }
             Operation::Receive { socket, mode } => (socket.raw(), Ok(SocketCall::receive(mode))),
             // SAFETY: the caller keeps the operation unchanged and alive.
-            Operation::Send { socket, data, .. } => (socket.raw(), unsafe {
-                SocketCall::send(socket.raw(), data)
-            }),
+            Operation::Send { socket, data, .. } => {
+                (socket.raw(), unsafe { SocketCall::send(socket.raw(), data) })
+            }
             Operation::WakeState { wake_state } => {
                 (wake_state.eventfd().as_raw_fd(), Ok(SocketCall::WakeState))
             }
@@ -105,10 +105,10 @@ impl Engine {
         match call {
             Ok(call) => {
                 self.descriptors.insert(user_data, fd);
-                let watched = self.watched.entry(fd).or_insert(Watched {
-                    calls: Vec::new(),
-                    interest: EventFlags::empty(),
-                });
+                let watched = self
+                    .watched
+                    .entry(fd)
+                    .or_insert(Watched { calls: Vec::new(), interest: EventFlags::empty() });
                 watched.calls.push((user_data, call));
                 self.update_interest(fd);
             }
@@ -211,13 +211,7 @@ impl Engine {
 
 /// An operation's last completion.
 fn last(user_data: u64, result: i32) -> RawCompletion {
-    RawCompletion {
-        user_data,
-        result,
-        more: false,
-        is_notification: false,
-        buffer: None,
-    }
+    RawCompletion { user_data, result, more: false, is_notification: false, buffer: None }
 }
 
 /// A system call's return value, with a failure as the negated errno.
@@ -229,8 +223,5 @@ fn result_of(returned: isize) -> i32 {
 }
 
 fn failure(errno: Errno) -> RingError {
-    RingError::Other {
-        call: "epoll",
-        errno: errno.raw_os_error(),
-    }
+    RingError::Other { call: "epoll", errno: errno.raw_os_error() }
 }

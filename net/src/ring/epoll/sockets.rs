@@ -89,11 +89,7 @@ impl SocketCall {
         completions: &mut Vec<RawCompletion>,
     ) -> bool {
         let mut deliver = |result, more, buffer| {
-            completions.push(RawCompletion {
-                more,
-                buffer,
-                ..last(user_data, result)
-            });
+            completions.push(RawCompletion { more, buffer, ..last(user_data, result) });
         };
         // SAFETY: the caller guarantees that `fd` is open and the operation's memory is valid.
         let result = unsafe {

@@ -43,18 +43,13 @@ impl FileTable {
     }
 
     fn find(&self, matches: impl Fn(&Slot) -> bool) -> Option<u16> {
-        (0..)
-            .zip(&self.0)
-            .find(|(_, slot)| matches(slot))
-            .map(|it| it.0)
+        (0..).zip(&self.0).find(|(_, slot)| matches(slot)).map(|it| it.0)
     }
 }
 
 impl FileUpdate {
     pub(in crate::ring) fn entry(&self) -> Entry {
-        opcode::FilesUpdate::new(&raw const *self.fd, 1)
-            .offset(self.slot.into())
-            .build()
+        opcode::FilesUpdate::new(&raw const *self.fd, 1).offset(self.slot.into()).build()
     }
 }
 
@@ -82,15 +77,10 @@ impl Ring {
     }
 
     fn update_slot(&mut self, slot: u16, file: Option<&File>) {
-        self.polled.files.0[usize::from(slot)] = Slot {
-            file: file.map(File::downgrade),
-            is_updating: true,
-        };
-        let update = FileUpdate {
-            slot,
-            fd: Box::new(file.map_or(-1, File::raw)),
-            _file: file.cloned(),
-        };
+        self.polled.files.0[usize::from(slot)] =
+            Slot { file: file.map(File::downgrade), is_updating: true };
+        let update =
+            FileUpdate { slot, fd: Box::new(file.map_or(-1, File::raw)), _file: file.cloned() };
         self.launch(Token::default(), Operation::FileUpdate(update));
     }
 

@@ -39,14 +39,7 @@ const REGISTERED_FILES: &str = "registered_files";
 const NAPI: &str = "napi";
 const ZERO_COPY: &str = "zero_copy";
 const FUTEX_WAKE: &str = "futex_wake";
-const PARTS: [&str; 6] = [
-    SQPOLL,
-    REGISTERED_RING,
-    REGISTERED_FILES,
-    NAPI,
-    ZERO_COPY,
-    FUTEX_WAKE,
-];
+const PARTS: [&str; 6] = [SQPOLL, REGISTERED_RING, REGISTERED_FILES, NAPI, ZERO_COPY, FUTEX_WAKE];
 
 /// The settings of the kernel's submission thread.
 #[derive(Clone, Copy, Debug)]

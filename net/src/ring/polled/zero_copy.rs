@@ -65,12 +65,7 @@ impl Ring {
         raw: &mut RawCompletion,
     ) -> bool {
         let flight = self.flights.find(id).expect("the send is in flight");
-        let Operation::Send {
-            socket,
-            zero_copy: Some(state),
-            ..
-        } = &mut flight.operation
-        else {
+        let Operation::Send { socket, zero_copy: Some(state), .. } = &mut flight.operation else {
             return false;
         };
         if raw.is_notification {
@@ -106,12 +101,7 @@ impl Ring {
     /// Called when an operation has ended. Returns true if it must stay until its notification.
     pub(in crate::ring) fn awaits_notification(&mut self, id: OperationId) -> bool {
         let flight = self.flights.find(id).expect("the operation is in flight");
-        let Operation::Send {
-            socket,
-            data,
-            zero_copy,
-        } = &flight.operation
-        else {
+        let Operation::Send { socket, data, zero_copy } = &flight.operation else {
             return false;
         };
         let is_owed = zero_copy.as_ref().is_some_and(|state| state.owed_count > 0);
@@ -128,8 +118,6 @@ impl Ring {
     /// Resets the connections that still hold buffers.
     pub(in crate::ring) fn abandon_zero_copy(&self) {
         let operations = self.flights.ids().map(|(_, flight)| &flight.operation);
-        operations
-            .filter_map(Operation::socket)
-            .for_each(Socket::reset_if_zero_copy);
+        operations.filter_map(Operation::socket).for_each(Socket::reset_if_zero_copy);
     }
 }

@@ -28,17 +28,8 @@ fn random_operations_leak_nothing() {
 fn churn(seed: u64, step_count: u64) {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
     const PAIR_COUNT: usize = 12;
-    let setup = RingSetup {
-        submission_count: 16,
-        completion_count: 32,
-        without: Vec::new(),
-    };
-    let options = RingOptions {
-        setup,
-        buffer_count: 8,
-        buffer_size: 512,
-        ..Default::default()
-    };
+    let setup = RingSetup { submission_count: 16, completion_count: 32, without: Vec::new() };
+    let options = RingOptions { setup, buffer_count: 8, buffer_size: 512, ..Default::default() };
     let mut ring = open(&options).unwrap();
     let mut rng = Rng(SplitMix64::seed_from_u64(seed));
     let file = scratch("churn", 1 << 20);
@@ -91,8 +82,7 @@ fn churn(seed: u64, step_count: u64) {
             assert!(open.insert(token, id).is_none());
         }
         if rng.below(4) == 0 {
-            ring.submit_and_wait(Some(Duration::ZERO), &mut completions)
-                .unwrap();
+            ring.submit_and_wait(Some(Duration::ZERO), &mut completions).unwrap();
         }
         // Operations on sockets dropped without `close` may never end, so cancel the oldest.
         while open.len() > 600 {
@@ -108,18 +98,10 @@ fn churn(seed: u64, step_count: u64) {
     open.values().for_each(|id| assert!(ring.cancel(*id)));
     while ring.in_flight() > 0 {
         ring.submit_and_wait(SOON, &mut completions).unwrap();
-        assert!(
-            !completions.is_empty(),
-            "{} operations never end",
-            ring.in_flight()
-        );
+        assert!(!completions.is_empty(), "{} operations never end", ring.in_flight());
         ended += settle(&mut open, &mut completions, &mut leases);
     }
-    assert!(
-        open.is_empty() && ended > step_count / 2,
-        "{ended} ended, {} open",
-        open.len()
-    );
+    assert!(open.is_empty() && ended > step_count / 2, "{ended} ended, {} open", open.len());
     quiesce(&mut ring);
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
     leases.clear();
@@ -134,10 +116,7 @@ fn settle(
 ) -> u64 {
     let mut ended = 0;
     for completion in completions.drain(..) {
-        assert!(
-            open.contains_key(&completion.token),
-            "{completion:?} has ended before"
-        );
+        assert!(open.contains_key(&completion.token), "{completion:?} has ended before");
         if !completion.more {
             open.remove(&completion.token);
             ended += 1;

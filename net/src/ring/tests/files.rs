@@ -10,12 +10,9 @@ use super::*;
 #[test]
 fn writes_read_back_in_every_mode() {
     let mut ring = ring();
-    for mode in [
-        WriteMode::Plain,
-        WriteMode::Durable,
-        WriteMode::DurableBySync,
-        WriteMode::DurableInPieces,
-    ] {
+    for mode in
+        [WriteMode::Plain, WriteMode::Durable, WriteMode::DurableBySync, WriteMode::DurableInPieces]
+    {
         let file = scratch("modes", 0);
         let parts = [Bytes::from_static(b"one "), Bytes::from_static(b"run")];
         ring.write(Token(1), &file, 100, parts, mode);
@@ -25,9 +22,7 @@ fn writes_read_back_in_every_mode() {
         ring.sync(Token(2), &file);
         assert!(matches!(next(&mut ring).result, Ok(Outcome::Synced)));
         ring.read(Token(3), &file, 98, 4096);
-        let Ok(Outcome::Read(bytes)) = next(&mut ring).result else {
-            panic!("no bytes")
-        };
+        let Ok(Outcome::Read(bytes)) = next(&mut ring).result else { panic!("no bytes") };
         assert_eq!(bytes, b"\0\0one run!"[..]);
         ring.read(Token(3), &file, 4096, 10);
         assert!(matches!(next(&mut ring).result, Ok(Outcome::Read(bytes)) if bytes.is_empty()));
@@ -38,16 +33,11 @@ fn writes_read_back_in_every_mode() {
 fn many_pieces_are_one_write() {
     let mut ring = ring();
     let file = scratch("pieces", 0);
-    let bytes: Vec<u8> = (0..1_000_003_u32)
-        .map(|at| at.to_le_bytes()[at as usize % 3])
-        .collect();
+    let bytes: Vec<u8> = (0..1_000_003_u32).map(|at| at.to_le_bytes()[at as usize % 3]).collect();
     let bytes = Bytes::from(bytes);
     let parts = [bytes.slice(..700_001), bytes.slice(700_001..)];
     ring.write(Token(1), &file, 5, parts, WriteMode::DurableInPieces);
-    assert!(matches!(
-        next(&mut ring).result,
-        Ok(Outcome::Written(1_000_003))
-    ));
+    assert!(matches!(next(&mut ring).result, Ok(Outcome::Written(1_000_003))));
     assert_eq!(ring.in_flight(), 0);
     ring.read(Token(2), &file, 5, bytes.len());
     assert!(matches!(next(&mut ring).result, Ok(Outcome::Read(read)) if read == bytes));
@@ -60,13 +50,7 @@ fn a_full_device_reports_disk_full() {
     };
     let mut ring = ring();
     let file = File::from(OwnedFd::from(full));
-    ring.write(
-        Token(1),
-        &file,
-        0,
-        [Bytes::from_static(b"x")],
-        WriteMode::Plain,
-    );
+    ring.write(Token(1), &file, 0, [Bytes::from_static(b"x")], WriteMode::Plain);
     assert_eq!(next(&mut ring).result.unwrap_err(), IoError::DiskFull);
 }
 

@@ -18,19 +18,14 @@ fn large_sends_are_whole_through_multishot_receives() {
     let near = Socket::stream(address).unwrap();
     ring.connect(NEAR, &near, address);
     let size = 24 << 20;
-    let sent: Bytes = (0..size)
-        .map(|at: u32| (at / 3) as u8 ^ (at >> 13) as u8)
-        .collect();
+    let sent: Bytes = (0..size).map(|at: u32| (at / 3) as u8 ^ (at >> 13) as u8).collect();
     let mut pieces = Vec::new();
     let mut left = sent.clone();
     while !left.is_empty() {
         let piece = (pieces.len() * 37 % 20_000 + 1).min(left.len());
         pieces.push(left.split_to(piece));
     }
-    assert!(
-        pieces.len() > 1024,
-        "more pieces than the kernel takes at once"
-    );
+    assert!(pieces.len() > 1024, "more pieces than the kernel takes at once");
     let mut far = None;
     let mut echo: Vec<Bytes> = Vec::new();
     let mut echoing = false;
@@ -55,21 +50,13 @@ fn large_sends_are_whole_through_multishot_receives() {
                         echo.push(Bytes::copy_from_slice(&lease));
                     }
                     if !completion.more {
-                        let socket = if token == NEAR {
-                            &near
-                        } else {
-                            far.as_ref().unwrap()
-                        };
+                        let socket = if token == NEAR { &near } else { far.as_ref().unwrap() };
                         ring.receive(token, socket);
                     }
                 }
                 (token @ (NEAR | FAR), Err(IoError::NoBuffers)) => {
                     assert!(!completion.more);
-                    let socket = if token == NEAR {
-                        &near
-                    } else {
-                        far.as_ref().unwrap()
-                    };
+                    let socket = if token == NEAR { &near } else { far.as_ref().unwrap() };
                     ring.receive(token, socket);
                 }
                 (NEAR_SEND, Ok(Outcome::Sent(count))) => assert_eq!(count, u64::from(size)),
@@ -104,9 +91,7 @@ fn running_out_of_buffers_loses_no_data() {
                 Err(IoError::NoBuffers) => {
                     assert!(!completion.more && ring.buffers_free() == 0);
                     dry += 1;
-                    leases
-                        .drain(..)
-                        .for_each(|lease| got.extend_from_slice(&lease));
+                    leases.drain(..).for_each(|lease| got.extend_from_slice(&lease));
                     assert_eq!(ring.buffers_free(), 4);
                     ring.receive(Token(2), &far);
                 }
@@ -114,9 +99,7 @@ fn running_out_of_buffers_loses_no_data() {
             }
         }
         if got.len() + leases.iter().map(|lease| lease.len()).sum::<usize>() == sent.len() {
-            leases
-                .drain(..)
-                .for_each(|lease| got.extend_from_slice(&lease));
+            leases.drain(..).for_each(|lease| got.extend_from_slice(&lease));
         }
     }
     assert!(dry >= 3, "ran out of buffers {dry} times");
@@ -186,18 +169,10 @@ fn closing_a_socket_ends_its_operations_and_frees_their_buffers() {
     let (near, far) = pair();
     ring.receive(Token(1), &near);
     // The peer does not read and this exceeds the socket buffers, so the send stays in flight.
-    ring.send(
-        Token(2),
-        &near,
-        (0..64).map(|_| Counted::bytes(&ALIVE, 1 << 20)),
-    );
+    ring.send(Token(2), &near, (0..64).map(|_| Counted::bytes(&ALIVE, 1 << 20)));
     let mut none = Vec::new();
-    ring.submit_and_wait(Some(Duration::from_millis(50)), &mut none)
-        .unwrap();
-    assert!(
-        none.is_empty() && ALIVE.load(Ordering::Relaxed) == 64,
-        "{none:?}"
-    );
+    ring.submit_and_wait(Some(Duration::from_millis(50)), &mut none).unwrap();
+    assert!(none.is_empty() && ALIVE.load(Ordering::Relaxed) == 64, "{none:?}");
     ring.close(&near);
     let mut ended = BTreeMap::new();
     while ring.in_flight() > 0 {
@@ -207,10 +182,7 @@ fn closing_a_socket_ends_its_operations_and_frees_their_buffers() {
         }
     }
     // The receive sees the end of the stream or the cancellation, whichever is first.
-    assert_eq!(
-        ended.keys().copied().collect::<Vec<_>>(),
-        [Token(1), Token(2)]
-    );
+    assert_eq!(ended.keys().copied().collect::<Vec<_>>(), [Token(1), Token(2)]);
     assert!(!ended[&Token(2)], "the send cannot have completed");
     quiesce(&mut ring);
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
@@ -233,11 +205,7 @@ fn dropping_a_ring_frees_operations_in_flight() {
     for (near, far) in &pairs {
         ring.receive(Token(1), near);
         ring.receive(Token(1), far);
-        ring.send(
-            Token(2),
-            near,
-            (0..32).map(|_| Counted::bytes(&ALIVE, 1 << 20)),
-        );
+        ring.send(Token(2), near, (0..32).map(|_| Counted::bytes(&ALIVE, 1 << 20)));
     }
     for completion in all(&mut ring) {
         if let Ok(Outcome::Received(lease)) = completion.result {
@@ -248,11 +216,7 @@ fn dropping_a_ring_frees_operations_in_flight() {
     drop(ring);
     assert_eq!(ALIVE.load(Ordering::Relaxed), 0);
     // A lease outlives its ring.
-    assert!(
-        leases
-            .iter()
-            .all(|lease| lease.iter().all(|byte| *byte == 7))
-    );
+    assert!(leases.iter().all(|lease| lease.iter().all(|byte| *byte == 7)));
 }
 
 #[test]
@@ -260,11 +224,7 @@ fn a_stalled_send_releases_its_buffers_and_continues_from_a_copy() {
     let (mut ring, (near, far)) = (ring(), pair());
     near.stop_zero_copy();
     let sent: Bytes = (0..16 << 20).map(|at: u32| (at % 251) as u8).collect();
-    let send = ring.send(
-        Token(1),
-        &near,
-        sent.chunks(30_000).map(|it| sent.slice_ref(it)),
-    );
+    let send = ring.send(Token(1), &near, sent.chunks(30_000).map(|it| sent.slice_ref(it)));
     turn_until(&mut ring, |_| far.has_unread());
     assert!(!sent.is_unique());
     ring.copy_unsent(send);

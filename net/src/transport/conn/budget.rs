@@ -81,10 +81,7 @@ impl Budget {
     /// Lets peers' incomplete frames stay in a part of the ring's receive buffers, which saves a copy.
     /// Stalled peers cannot take the rest.
     pub(crate) fn with_buffers(self, buffer_count: u16) -> Self {
-        Self {
-            spare_buffer_count: usize::from(buffer_count / 4),
-            ..self
-        }
+        Self { spare_buffer_count: usize::from(buffer_count / 4), ..self }
     }
 
     /// Whether `size` more bytes keep the usage within that many quarters of the limit.
@@ -112,13 +109,7 @@ impl Budget {
     /// Moves a client's incomplete frame out of the shared receive buffers, into memory for the whole
     /// frame if the budget allows.
     pub(super) fn reserve(&mut self, connection: &mut Connection) {
-        let Connection {
-            assembler,
-            account,
-            timeouts,
-            carrier,
-            ..
-        } = connection;
+        let Connection { assembler, account, timeouts, carrier, .. } = connection;
         let size = assembler.pending_size();
         if carrier.pipe().is_some() {
             // The frame stays in the client's memory.
@@ -221,10 +212,7 @@ impl Connections {
         let Some(connection) = self.list.get_mut(&id) else {
             return;
         };
-        match (
-            connection.must_pause(id, &self.budget, router),
-            is_in_flight,
-        ) {
+        match (connection.must_pause(id, &self.budget, router), is_in_flight) {
             (false, true) => {}
             (false, false) => connection.start_receive(&self.budget, ring),
             (true, true) => connection.cancel_multishot(ring),
@@ -240,10 +228,7 @@ impl Connections {
         let Self { list, budget, .. } = self;
         budget.publish();
         if budget.is_tight() && !budget.was_tight {
-            for connection in list
-                .values_mut()
-                .filter(|it| it.timeouts.phase() == Phase::Client)
-            {
+            for connection in list.values_mut().filter(|it| it.timeouts.phase() == Phase::Client) {
                 connection.cancel_multishot(ring);
                 budget.reserve(connection);
             }
@@ -293,13 +278,7 @@ impl Connections {
         }
         let mut waiting_size = 0;
         let is_evicted = |id: &ConnectionId| {
-            let Connection {
-                account,
-                outbox,
-                timeouts,
-                carrier,
-                ..
-            } = &self.list[id];
+            let Connection { account, outbox, timeouts, carrier, .. } = &self.list[id];
             if outbox.is_sending_since(now, READER_PATIENCE) {
                 return true;
             }
@@ -309,11 +288,6 @@ impl Connections {
             }
             !account.is_paused && timeouts.is_stalled(now, STALL_TIMEOUT) && !carrier.has_unread()
         };
-        self.clients
-            .iter()
-            .rev()
-            .copied()
-            .filter(is_evicted)
-            .collect()
+        self.clients.iter().rev().copied().filter(is_evicted).collect()
     }
 }

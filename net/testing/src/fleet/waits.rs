@@ -90,9 +90,7 @@ impl Fleet {
             Ok::<_, FetchError>((parts.get(log).map(|it| it.local_start), end))
         };
         let what = "all records have left the disks";
-        await_answer(&self.builder(), what, ends, |(start, end)| {
-            *start == Some(*end)
-        });
+        await_answer(&self.builder(), what, ends, |(start, end)| *start == Some(*end));
     }
 
     /// Waits for the records that a reader of the whole log gets.
@@ -101,12 +99,8 @@ impl Fleet {
         let read = async |client: &Client| client.log(log).read(..).await?.collect().await;
         wait_for_ok(what, || {
             let records = ask(&self.builder(), read)?.map_err(|it| it.to_string())?;
-            let offsets = || {
-                format!(
-                    "offsets {:?}",
-                    Vec::from_iter(records.iter().map(|it| it.offset))
-                )
-            };
+            let offsets =
+                || format!("offsets {:?}", Vec::from_iter(records.iter().map(|it| it.offset)));
             condition(&records).then_some(()).ok_or_else(offsets)
         });
     }

@@ -48,10 +48,5 @@ pub fn send(raw: &mut Raw, topic: &str, batch: &[u8]) -> (i16, i64) {
 
 /// A record of an idempotent producer. Its value is its sequence.
 pub fn sequenced(sequence: i32) -> Record {
-    Record {
-        producer_id: 7,
-        producer_epoch: 0,
-        sequence,
-        ..record(sequence.to_string())
-    }
+    Record { producer_id: 7, producer_epoch: 0, sequence, ..record(sequence.to_string()) }
 }

@@ -81,10 +81,7 @@ impl Member {
     }
 
     pub fn receive_join(&mut self) -> Result<JoinGroupResponse, Code> {
-        let response = self
-            .raw
-            .receive::<JoinGroupRequest>(self.join_version)
-            .unwrap();
+        let response = self.raw.receive::<JoinGroupRequest>(self.join_version).unwrap();
         (self.id, self.generation) = (response.member_id.clone(), response.generation_id);
         result(response.error_code).map(|()| response)
     }
@@ -156,9 +153,8 @@ impl Member {
 
     /// All of the group's offsets, as `TOPIC=OFFSET`.
     pub fn offsets(&mut self) -> Vec<String> {
-        let request = OffsetFetchRequest::default()
-            .with_group_id(text(self.group))
-            .with_topics(None);
+        let request =
+            OffsetFetchRequest::default().with_group_id(text(self.group)).with_topics(None);
         let response = self.raw.call(7, &request);
         result(response.error_code).unwrap();
         let topics = response.topics.iter();
@@ -169,9 +165,8 @@ impl Member {
         let topic = OffsetDeleteRequestTopic::default()
             .with_name(text(topic))
             .with_partitions(vec![OffsetDeleteRequestPartition::default()]);
-        let request = OffsetDeleteRequest::default()
-            .with_group_id(text(self.group))
-            .with_topics(vec![topic]);
+        let request =
+            OffsetDeleteRequest::default().with_group_id(text(self.group)).with_topics(vec![topic]);
         let response = self.raw.call(0, &request);
         result(response.error_code)?;
         result(response.topics[0].partitions[0].error_code)

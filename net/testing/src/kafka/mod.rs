@@ -112,10 +112,8 @@ impl Raw {
         replicas: i16,
         settings: &[(&str, &str)],
     ) -> CreatableTopicResult {
-        let result = self
-            .call(7, &create_topic(name, partitions, replicas, settings))
-            .topics
-            .remove(0);
+        let result =
+            self.call(7, &create_topic(name, partitions, replicas, settings)).topics.remove(0);
         assert_eq!(result.error_code, 0, "{result:?}");
         result
     }
@@ -193,9 +191,7 @@ pub fn create_topic(
     settings: &[(&str, &str)],
 ) -> CreateTopicsRequest {
     let settings = settings.iter().map(|(name, value)| {
-        CreatableTopicConfig::default()
-            .with_name(text(name))
-            .with_value(Some(text(value)))
+        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
     let topic = CreatableTopic::default()
         .with_name(text(name))
@@ -226,10 +222,7 @@ pub fn record(value: impl Into<Bytes>) -> Record {
 
 /// An uncompressed batch.
 pub fn encode(records: &[Record]) -> Bytes {
-    let options = RecordEncodeOptions {
-        version: 2,
-        compression: Compression::None,
-    };
+    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
     let mut batch = bytes::BytesMut::new();
     RecordBatchEncoder::encode(&mut batch, records, &options).unwrap();
     batch.freeze()
@@ -237,16 +230,11 @@ pub fn encode(records: &[Record]) -> Bytes {
 
 /// A request with a batch of one record.
 pub fn produce(topic: &str, partition: i32, record: Record) -> ProduceRequest {
-    let partition = PartitionProduceData::default()
-        .with_index(partition)
-        .with_records(Some(encode(&[record])));
-    let topic = TopicProduceData::default()
-        .with_name(text(topic))
-        .with_partition_data(vec![partition]);
-    ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(30_000)
-        .with_topic_data(vec![topic])
+    let partition =
+        PartitionProduceData::default().with_index(partition).with_records(Some(encode(&[record])));
+    let topic =
+        TopicProduceData::default().with_name(text(topic)).with_partition_data(vec![partition]);
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic])
 }
 
 /// Reads partitions 0, 1, ... from these offsets, and waits until there is a record.
@@ -257,23 +245,14 @@ pub fn fetch(topic: &str, offsets: &[i64], partition_size_max: i32) -> FetchRequ
             .with_fetch_offset(*offset)
             .with_partition_max_bytes(partition_size_max)
     });
-    let topic = FetchTopic::default()
-        .with_topic(text(topic))
-        .with_partitions(partitions.collect());
-    FetchRequest::default()
-        .with_max_wait_ms(30_000)
-        .with_min_bytes(1)
-        .with_topics(vec![topic])
+    let topic = FetchTopic::default().with_topic(text(topic)).with_partitions(partitions.collect());
+    FetchRequest::default().with_max_wait_ms(30_000).with_min_bytes(1).with_topics(vec![topic])
 }
 
 pub fn records(partition: &PartitionData) -> Vec<Record> {
     let batches =
         RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap_or_default());
-    batches
-        .unwrap()
-        .into_iter()
-        .flat_map(|it| it.records)
-        .collect()
+    batches.unwrap().into_iter().flat_map(|it| it.records).collect()
 }
 
 /// The group and offset of each commit among these records of `__consumer_offsets`, and the offset at

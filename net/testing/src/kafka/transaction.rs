@@ -17,9 +17,7 @@ pub fn begin(broker: &str, value: &'static str) -> EndTxnRequest {
         let it = raw.call(4, &init);
         (it.error_code == 0).then_some((it.producer_id, it.producer_epoch))
     });
-    let topic = AddPartitionsToTxnTopic::default()
-        .with_name(text("t"))
-        .with_partitions(vec![0]);
+    let topic = AddPartitionsToTxnTopic::default().with_name(text("t")).with_partitions(vec![0]);
     let add = AddPartitionsToTxnRequest::default()
         .with_v3_and_below_transactional_id(text(value))
         .with_v3_and_below_producer_id(id)
@@ -36,10 +34,7 @@ pub fn begin(broker: &str, value: &'static str) -> EndTxnRequest {
         sequence: 0,
         ..record(value)
     };
-    raw.send(
-        9,
-        &produce("t", 0, record).with_transactional_id(Some(text(value))),
-    );
+    raw.send(9, &produce("t", 0, record).with_transactional_id(Some(text(value))));
     assert_eq!(raw.produced().error_code, 0);
     EndTxnRequest::default()
         .with_transactional_id(text(value))

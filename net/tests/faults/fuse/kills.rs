@@ -32,12 +32,7 @@ impl Nodes {
     ) {
         println!("{request:?} of {prefix} after {next}");
         let pid = Pid::from_child(&self.processes.children[FAULTY]);
-        self.disk.faults.fail(Failure {
-            request,
-            prefix,
-            skip_count,
-            effect: Effect::Kills(pid),
-        });
+        self.disk.faults.fail(Failure { request, prefix, skip_count, effect: Effect::Kills(pid) });
         self.disk.faults.stall(false);
         append_until(self, next, |_| self.disk.faults.failed().is_some());
         let code = self.processes.wait_for_exit(FAULTY);

@@ -34,12 +34,7 @@ impl Inputs {
     async fn of(location: String) -> Result<Self, Failure> {
         let name = location.clone();
         let read = move |_: &Idle| match bucket_path(&location) {
-            Some(_) => Self::Files(
-                s3::files()
-                    .iter()
-                    .map(|it| std::fs::read(it).ok())
-                    .collect(),
-            ),
+            Some(_) => Self::Files(s3::files().iter().map(|it| std::fs::read(it).ok()).collect()),
             None => Self::Directory(std::fs::canonicalize(location).ok().and_then(|path| {
                 let found = path.metadata().ok()?;
                 Some((path, found.dev(), found.ino()))

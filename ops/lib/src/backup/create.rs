@@ -109,13 +109,8 @@ pub fn create<'a>(
 ) -> LocalBoxFuture<'a, Result<Created, Failure>> {
     Box::pin(async move {
         let (mut warnings, excluded) = (Vec::new(), &options.excluded);
-        let Previous {
-            mut manifest,
-            parent,
-            complete,
-            lead,
-            lead_max,
-        } = previous::check(client, store, options.is_full, &mut warnings).await?;
+        let Previous { mut manifest, parent, complete, lead, lead_max } =
+            previous::check(client, store, options.is_full, &mut warnings).await?;
         manifest.has_tls = options.has_tls;
         let mut backup = Backup {
             client,
@@ -149,10 +144,7 @@ pub fn create<'a>(
                     format!("{log} kept being trimmed before the transactions in it were copied");
                 // Among many compacted logs, one is always being cleaned. Another run may hold the lease.
                 if pause.is_none() {
-                    pause = (client
-                        .acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL)
-                        .await)
-                        .ok();
+                    pause = (client.acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL).await).ok();
                 }
                 continue;
             }
@@ -234,11 +226,7 @@ impl Backup<'_> {
         let unused = excluded.unused(&self.manifest.left_out);
         let unused = unused.map(|name| format!("--exclude {name} matches no log or topic"));
         self.warnings.extend(unused);
-        let logs = self
-            .manifest
-            .logs
-            .iter()
-            .filter(|(_, it)| it.unchecked.is_some());
+        let logs = self.manifest.logs.iter().filter(|(_, it)| it.unchecked.is_some());
         let names = Vec::from_iter(logs.map(|(group, _)| &*catalog.topology().logs[group].name));
         if !names.is_empty() {
             self.warnings.push(format!(
@@ -330,9 +318,7 @@ impl Backup<'_> {
         let mut pages = self.client.pages(group, Isolation::None);
         while from < part.end {
             let mut object = Builder::new(from, OBJECT_SIZE);
-            let filled = self
-                .client
-                .fill_from_pages(&mut pages, &mut object, part.end);
+            let filled = self.client.fill_from_pages(&mut pages, &mut object, part.end);
             filled.await.map_err(Stop::Fetch)?;
             let (run, time) = (self.manifest.run, self.now() / 1000);
             let copy = self.manifest.logs.entry(group).or_default();
@@ -361,9 +347,7 @@ impl Backup<'_> {
         let known = self.known.as_ref().and_then(|it| it.logs.get(&part.group));
         let may_trust =
             log.tiering.has_been_on() && known.is_none_or(|it| it.restores == log.restores);
-        let earlier = copy
-            .unchecked
-            .filter(|it| (part.start..last).contains(&it.0));
+        let earlier = copy.unchecked.filter(|it| (part.start..last).contains(&it.0));
         let mut unchecked = None;
         for (offset, sum) in earlier.into_iter().chain([(last, copy.last_sum)]) {
             if !is_same {
@@ -371,11 +355,7 @@ impl Backup<'_> {
             }
             let request = ReadRequest::new(offset, 1);
             let page = match may_trust {
-                true => {
-                    self.client
-                        .read_within(part.group, request, self.archive_wait)
-                        .await
-                }
+                true => self.client.read_within(part.group, request, self.archive_wait).await,
                 false => self.client.read_stored(part.group, request).await,
             };
             match page {
@@ -400,10 +380,8 @@ impl Backup<'_> {
     /// Starts an upload, and saves the progress if that is due.
     async fn upload(&mut self, name: String, bytes: Vec<u8>) -> Result<(), Failure> {
         let (store, size) = (self.store.clone(), bytes.len());
-        (self.uploads).push_back((
-            size,
-            tokio::spawn(async move { store.put(&name, bytes).await }),
-        ));
+        (self.uploads)
+            .push_back((size, tokio::spawn(async move { store.put(&name, bytes).await })));
         if self.copied_size >= self.progress_due
             || self.now() > self.manifest.written_ms + PROGRESS_PAUSE_MAX_MS
         {

@@ -76,10 +76,7 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
         (groups.map(|(group, _)| *group), logs)
     };
     let (groups, logs) = select(&client.catalog().await.map_err(connect::catalog_failure)?);
-    let mut early = ask(client, &logs, async |group, log| {
-        begin(client, group, log).await
-    })
-    .await?;
+    let mut early = ask(client, &logs, async |group, log| begin(client, group, log).await).await?;
     let mut coordinator = Coordinator::default();
     if let Some(groups) = groups {
         let early_end = client.ends(groups).await;
@@ -117,10 +114,7 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
     let mut cuts = Vec::from_iter(cuts.await?);
     // Those that are trimmed soonest are copied first.
     cuts.sort_by_key(|(it, _)| (Some(*it) != groups, logs[it].kept.is_none()));
-    Ok(Some(Cuts {
-        catalog,
-        logs: cuts,
-    }))
+    Ok(Some(Cuts { catalog, logs: cuts }))
 }
 
 /// Cuts one log, without regard to the others.
@@ -189,12 +183,7 @@ async fn finish(
     let is_uncertain = window.is_uncertain() || has_transactions && coordinator.is_none();
     let kept = log.kept.map(|group| {
         let (_, start, end) = early.kept.filter(|it| it.0 == group).unwrap_or_default();
-        Part {
-            group,
-            start,
-            end,
-            ..Part::default()
-        }
+        Part { group, start, end, ..Part::default() }
     });
     let main = Part {
         group,
@@ -204,11 +193,7 @@ async fn finish(
         open: window.open,
         committed,
     };
-    Ok(Cut {
-        parts: kept.into_iter().chain([main]).collect(),
-        has_transactions,
-        is_uncertain,
-    })
+    Ok(Cut { parts: kept.into_iter().chain([main]).collect(), has_transactions, is_uncertain })
 }
 
 async fn read_markers(client: &Client, log: GroupId, it: &mut Window) -> Result<(), FetchError> {

@@ -47,17 +47,13 @@ fn is_named(log: &str, name: &str) -> bool {
 /// The topic, if this log is one of several partitions.
 pub(super) fn topic_of(log: &str, exists: impl Fn(&str) -> bool) -> Option<&str> {
     let (topic, index) = partition_of(log)?;
-    (0..=index.max(1))
-        .all(|it| exists(&log_name(topic, it)))
-        .then_some(topic)
+    (0..=index.max(1)).all(|it| exists(&log_name(topic, it))).then_some(topic)
 }
 
 /// If the log alone is at fault, the fix tells how to leave it out.
 pub(super) async fn read_failure(client: &Client, log: &str, error: FetchError) -> Failure {
-    let is_down = matches!(
-        error,
-        FetchError::NoLeader | FetchError::Unreachable | FetchError::TimedOut
-    );
+    let is_down =
+        matches!(error, FetchError::NoLeader | FetchError::Unreachable | FetchError::TimedOut);
     let failure = match is_down && connect::is_any_reachable(client).await {
         true => Failure::new(Exit::NoLeader, format!("{log} has no leader that answers")),
         false if matches!(error, FetchError::Damaged | FetchError::Unavailable) => {
@@ -66,7 +62,5 @@ pub(super) async fn read_failure(client: &Client, log: &str, error: FetchError) 
         false => return connect::fetch_failure(log, 0, error),
     };
     let name = topic_of(log, |it| client.log_id(it).is_some()).unwrap_or(log);
-    failure.fix(format!(
-        "see 'ringwood status', or back up the other logs with --exclude {name}"
-    ))
+    failure.fix(format!("see 'ringwood status', or back up the other logs with --exclude {name}"))
 }

@@ -55,10 +55,7 @@ pub async fn open(
     }
     if found.len() > 1 {
         let folders = Vec::from_iter(found.iter().map(|it| &*it.0)).join(", ");
-        let cause = format!(
-            "several clusters have archived {} in {root}: {folders}",
-            wanted.name
-        );
+        let cause = format!("several clusters have archived {} in {root}: {folders}", wanted.name);
         let fix = "choose a folder with --id; --dry-run shows its offsets";
         return Err(Failure::new(Exit::Refused, cause).fix(fix));
     }
@@ -70,19 +67,12 @@ pub async fn open(
     let (store, mut manifest) = (open(&folder).await?, Manifest::default());
     let mut topology = Topology::fixed(&[], &[], &Placement::SINGLE);
     for (group, mut it) in logs {
-        manifest
-            .logs
-            .insert(group, find_objects(&store, group, &it, warnings).await?);
+        manifest.logs.insert(group, find_objects(&store, group, &it, warnings).await?);
         Arc::make_mut(&mut it.log).restoring = None;
         topology.logs.insert(group, it.log);
     }
     manifest.cluster_id = folder;
-    Ok(Backup {
-        store,
-        manifest,
-        catalog: Catalog::founding(topology),
-        is_archive: true,
-    })
+    Ok(Backup { store, manifest, catalog: Catalog::founding(topology), is_archive: true })
 }
 
 /// The log with this name, or else the partitions of that topic.
@@ -112,9 +102,7 @@ async fn describe(
     // Partitions that are older than the first belong to a deleted topic with the same name.
     let first = all.get(&log_name(name, 0)).map(|it| it.0);
     for (log, _) in all.extract_if(.., |_, it| Some(it.0) < first) {
-        warnings.push(format!(
-            "{log} is left out, because it is older than partition 0"
-        ));
+        warnings.push(format!("{log} is left out, because it is older than partition 0"));
     }
     let mut unnamed = root.list(&format!("{folder}/logs")).await?;
     unnamed.retain(|it| !described.contains(it) && it.parse().ok().map(GroupId) > first);
@@ -146,9 +134,7 @@ async fn find_objects(
         let is_newest = |it: &Name| (it.origin, it.number) == newest;
         let read = async |name, range| store.get_range(&format!("{folder}/{name}"), range).await;
         let Some(last) = newest_intact(&names, is_newest, read).await? else {
-            let name = names
-                .iter()
-                .find(|it| Name::parse(it).is_some_and(|it| is_newest(&it)));
+            let name = names.iter().find(|it| Name::parse(it).is_some_and(|it| is_newest(&it)));
             return Err(corrupt(store, &folder, name.expect("it was listed")));
         };
         let is_listed = |link: &Link| names.binary_search(&link.name()).is_ok();
@@ -157,10 +143,7 @@ async fn find_objects(
             let mut others = listed.iter().filter(|it| it.origin == link.origin);
             !is_listed(link) && others.any(|it| it.number == link.number)
         };
-        let head = Head {
-            last,
-            previous: None,
-        };
+        let head = Head { last, previous: None };
         let start = it.start.max(oldest_offset(&listed, &last));
         match Chain::new(&Folder(store, group), head, start).all().await {
             Err(Error::Request(failure)) => return Err(failure),
@@ -207,9 +190,7 @@ async fn find_objects(
 /// An offset in the oldest object of the consecutive ones up to `last`. Older objects have expired, or are lost.
 fn oldest_offset(listed: &[Name], last: &Link) -> u64 {
     let numbers = BTreeSet::from_iter(listed.iter().map(|it| it.number));
-    let consecutive = (0..=last.number)
-        .rev()
-        .take_while(|it| numbers.contains(it));
+    let consecutive = (0..=last.number).rev().take_while(|it| numbers.contains(it));
     let oldest = consecutive.last();
     let ends = listed.iter().filter(|it| Some(it.number) == oldest);
     ends.map(|it| it.end).min().unwrap_or(last.end) - 1
@@ -217,9 +198,7 @@ fn oldest_offset(listed: &[Name], last: &Link) -> u64 {
 
 fn corrupt(store: &Store, folder: &str, name: &str) -> Failure {
     let fix = "move that object away, and repeat the command; it then restores the newest consecutive records";
-    store
-        .damaged(&format!("{folder}/{name}"), "is corrupt")
-        .fix(fix)
+    store.damaged(&format!("{folder}/{name}"), "is corrupt").fix(fix)
 }
 
 pub(super) const SKIP_DAMAGE: &str = "move that object away, delete the new log, and repeat the command; it then restores the later records";

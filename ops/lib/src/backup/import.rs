@@ -42,8 +42,7 @@ pub fn select<'a>(
     }
     let find = |old: &str, name: String| {
         let mut logs = backup.catalog.topology().logs.iter();
-        logs.find(|(_, log)| log.name == old)
-            .map(|(&group, log)| Target { group, name, log })
+        logs.find(|(_, log)| log.name == old).map(|(&group, log)| Target { group, name, log })
     };
     if let Some(target) = find(name, new_name.into()) {
         return Ok(vec![target]);
@@ -56,11 +55,7 @@ pub fn select<'a>(
             .fix("choose an earlier one with --id; see 'ringwood backup list'"));
     }
     if backup.is_archive && targets.len() < backup.manifest.logs.len() {
-        let cause = format!(
-            "{} lacks {}",
-            backup.title(),
-            log_name(name, targets.len() as i32)
-        );
+        let cause = format!("{} lacks {}", backup.title(), log_name(name, targets.len() as i32));
         return Err(
             Failure::new(Exit::Unhealthy, cause).fix("restore the other partitions by their names")
         );
@@ -94,9 +89,7 @@ pub fn restore<'a>(
             warnings.extend(finished.map(|it| format!("{} exists, and stays as it is", it.name)));
         }
         let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
-        let mut groups = targets
-            .iter()
-            .flat_map(|it| it.log.kept.into_iter().chain([it.group]));
+        let mut groups = targets.iter().flat_map(|it| it.log.kept.into_iter().chain([it.group]));
         groups.try_for_each(|it| backup.check(it))?;
         create(client, catalog.topology(), targets, source, is_dry_run).await?;
         if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
@@ -107,10 +100,7 @@ pub fn restore<'a>(
         }
         let alter = async |targets: &[Target<'_>], options| {
             let names = targets.iter().map(|it| it.name.clone()).collect();
-            client
-                .apply(&Change::AlterLogs(names, options))
-                .await
-                .map_err(unfinished)
+            client.apply(&Change::AlterLogs(names, options)).await.map_err(unfinished)
         };
         // A log that has its settings keeps them, because an operator may have changed them since.
         let is_blank = |it: &Target<'_>| {
@@ -119,13 +109,8 @@ pub fn restore<'a>(
                     || it.log.kept.is_some() && log.kept.is_none()
             })
         };
-        let settings = |it: &Target<'_>| {
-            (
-                LogOptions::like(it.log),
-                it.log.kept.is_some(),
-                is_blank(it),
-            )
-        };
+        let settings =
+            |it: &Target<'_>| (LogOptions::like(it.log), it.log.kept.is_some(), is_blank(it));
         for alike in targets.chunk_by(|a, b| settings(a) == settings(b)) {
             let ((options, has_kept, is_blank), log) = (settings(&alike[0]), alike[0].log);
             if is_blank {
@@ -139,18 +124,12 @@ pub fn restore<'a>(
         let (catalog, mut size) = (client.catalog().await.map_err(unfinished)?, 0);
         let is_foreign = backup.is_archive || catalog.is_foreign(&backup.catalog);
         for it in targets {
-            let found = catalog
-                .topology()
-                .logs
-                .iter()
-                .find(|(_, log)| log.name == it.name);
+            let found = catalog.topology().logs.iter().find(|(_, log)| log.name == it.name);
             let deleted =
                 || Failure::new(Exit::Refused, format!("{} was deleted meanwhile", it.name));
             let (&group, log) = found.ok_or_else(deleted)?;
-            let (end, mut fence) = (
-                backup.manifest.logs[&it.group].end,
-                backup.manifest.logs[&it.group].fence,
-            );
+            let (end, mut fence) =
+                (backup.manifest.logs[&it.group].end, backup.manifest.logs[&it.group].fence);
             if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
                 warnings.push(format!(
                 "{} loses its fencing token {fence}, which this cluster's leases have not reached",
@@ -162,13 +141,7 @@ pub fn restore<'a>(
                 let options = LogOptions::default().continuing(it.log.record_epoch(), end);
                 alter(std::slice::from_ref(it), options).await?;
             }
-            for (from, to) in it
-                .log
-                .kept
-                .zip(log.kept)
-                .into_iter()
-                .chain([(it.group, group)])
-            {
+            for (from, to) in it.log.kept.zip(log.kept).into_iter().chain([(it.group, group)]) {
                 size += copy(client, backup, from, to, source, fence).await?;
             }
         }
@@ -198,9 +171,7 @@ async fn check_start(
             if it.log.retention.is_none_or(|it| it == <_>::default()) {
                 return Err(Failure::new(Exit::Unhealthy, cause).fix(fix));
             }
-            warnings.push(format!(
-                "{cause}, by its retention or an abandoned archive; {fix}"
-            ));
+            warnings.push(format!("{cause}, by its retention or an abandoned archive; {fix}"));
         }
         Ok(_) => {}
         Err(error) => warnings.push(format!("the start of {name} was not checked: {error}")),
@@ -225,11 +196,7 @@ async fn create(
     // A log with the next number would become a partition of the topic.
     let topic = partition_of(&names[0]).filter(|_| names.len() > 1);
     let next = topic.map(|(topic, _)| log_name(topic, names.len() as i32));
-    for log in topology
-        .logs
-        .values()
-        .filter(|it| it.restoring == Some(source))
-    {
+    for log in topology.logs.values().filter(|it| it.restoring == Some(source)) {
         names.retain(|it| *it != log.name);
     }
     let next = next.filter(|_| names.len() == targets.len());
@@ -250,17 +217,13 @@ async fn create(
         let members = members
             .iter()
             .filter(|it| !matches!(it.state, MemberState::Joining | MemberState::Leaving));
-        let (mut options, count) = (
-            LogOptions::default(),
-            first.wanted.map_or(first.voters.len(), usize::from),
-        );
+        let (mut options, count) =
+            (LogOptions::default(), first.wanted.map_or(first.voters.len(), usize::from));
         if count <= members.count() {
             options = options.replicas(count).spare(first.has_spare);
         }
-        let settings = first
-            .settings
-            .iter()
-            .map(|(name, value)| (name.clone(), Some(value.clone())));
+        let settings =
+            first.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
         let change = Change::CreateLogs(names, options.restoring(Some(source)))
             .with_settings(settings.collect());
         match is_dry_run {
@@ -282,40 +245,24 @@ async fn copy(
     let (copy, mut node, mut size) = (&backup.manifest.logs[&from], 0, 0);
     let mut send = async |blocks: &[Block<'_>], first: u64| {
         let (start, fence) = (copy.start, copy.fence.min(fence_max));
-        let request = Import {
-            group,
-            source,
-            first,
-            start,
-            fence,
-        };
-        let end = blocks
-            .last()
-            .map_or(first, |it| it.header().next_offset().0);
+        let request = Import { group, source, first, start, fence };
+        let end = blocks.last().map_or(first, |it| it.header().next_offset().0);
         let blocks = Vec::from_iter(blocks.iter().map(Block::bytes));
-        client
-            .import(request, &blocks, end, &mut node)
-            .await
-            .map_err(unfinished)
+        client.import(request, &blocks, end, &mut node).await.map_err(unfinished)
     };
     let mut end = send(&[], 0).await?;
     while end < copy.first() {
         end = send(&[], copy.first().min(end + SKIPPED_COUNT_MAX)).await?;
     }
     // A kept log's new manifest depends on all its blocks, and so do an archive's open transactions.
-    let mut kept = backup.catalog.topology().logs[&from]
-        .is_kept()
-        .then(Restoration::default);
+    let mut kept = backup.catalog.topology().logs[&from].is_kept().then(Restoration::default);
     let mut undecided = backup.is_archive.then(Undecided::default);
     let reads_all = kept.is_some() || undecided.is_some();
     let mut objects = backup.read(vec![from], if reads_all { 0 } else { end });
     while let Some(bytes) = objects.try_next().await? {
         let blocks = blocks(&bytes);
-        kept.iter_mut()
-            .for_each(|kept| blocks.iter().for_each(|it| kept.push(it)));
-        undecided
-            .iter_mut()
-            .for_each(|it| blocks.iter().for_each(|block| it.push(block)));
+        kept.iter_mut().for_each(|kept| blocks.iter().for_each(|it| kept.push(it)));
+        undecided.iter_mut().for_each(|it| blocks.iter().for_each(|block| it.push(block)));
         send(&blocks, 0).await?;
         size += bytes.len() as u64;
     }

@@ -83,11 +83,7 @@ impl Sizes {
 
 impl<'a> Inventory<'a> {
     pub async fn list(store: &'a Store) -> Result<Self, Failure> {
-        Ok(Self {
-            store,
-            names: manifest::names(store).await?,
-            previous: RefCell::default(),
-        })
+        Ok(Self { store, names: manifest::names(store).await?, previous: RefCell::default() })
     }
 
     /// Loads and resolves a manifest.
@@ -127,10 +123,7 @@ impl<'a> Inventory<'a> {
         if copy.is_whole() {
             return Ok(());
         }
-        match Chain::new(&Folder(self.store, group), head, copy.start)
-            .all()
-            .await
-        {
+        match Chain::new(&Folder(self.store, group), head, copy.start).all().await {
             Ok(links) => copy.links = links,
             Err(Error::Request(failure)) => return Err(failure),
             Err(Error::Damaged(link)) => {

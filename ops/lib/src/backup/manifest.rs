@@ -101,11 +101,8 @@ struct FormatOnly {
 
 impl LogCopy {
     pub fn open(&self) -> Vec<OpenTransaction> {
-        let transaction = |&(producer, epoch, first_offset)| OpenTransaction {
-            producer,
-            epoch,
-            first_offset,
-        };
+        let transaction =
+            |&(producer, epoch, first_offset)| OpenTransaction { producer, epoch, first_offset };
         self.open.iter().map(transaction).collect()
     }
 
@@ -127,15 +124,8 @@ impl LogCopy {
 
     /// The names of the objects that it needs, each with its least size.
     pub fn objects(&self, group: GroupId) -> impl Iterator<Item = (String, u64)> {
-        let pieces = self
-            .pieces
-            .iter()
-            .map(|it| (it.object.clone(), it.position + it.size));
-        pieces.chain(
-            self.links
-                .iter()
-                .map(move |it| (object_path(group, it), it.stored_size())),
-        )
+        let pieces = self.pieces.iter().map(|it| (it.object.clone(), it.position + it.size));
+        pieces.chain(self.links.iter().map(move |it| (object_path(group, it), it.stored_size())))
     }
 }
 
@@ -161,9 +151,7 @@ pub fn time_of(name: &str) -> Option<u64> {
     for (at, separator) in [(13, ':'), (11, ':'), (6, '-'), (4, '-')] {
         text.insert(at, separator);
     }
-    let since = humantime::parse_rfc3339(&text)
-        .ok()?
-        .duration_since(UNIX_EPOCH);
+    let since = humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH);
     Some(since.ok()?.as_millis() as u64)
 }
 

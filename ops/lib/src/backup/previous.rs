@@ -103,13 +103,7 @@ pub(super) async fn check(
             "a clock is wrong: the nodes disagree, so this backup's date may be too late".into(),
         );
     }
-    Ok(Previous {
-        manifest,
-        parent: parent.map(|it| it.name()),
-        complete,
-        lead,
-        lead_max,
-    })
+    Ok(Previous { manifest, parent: parent.map(|it| it.name()), complete, lead, lead_max })
 }
 
 /// Returns how far `host` is ahead of `node`, if that matters. Of two clocks that disagree, the earlier dates
@@ -118,9 +112,8 @@ fn check_clock(host: u64, node: Option<u64>, latest: u64, warnings: &mut Vec<Str
     let node = node.filter(|it| it.abs_diff(host) > SKEW_MAX_MS);
     if let Some(node) = node {
         let (host, node) = (show_time(host), show_time(node));
-        warnings.push(format!(
-            "a clock is wrong: this host has {host}, and the cluster has {node}"
-        ));
+        warnings
+            .push(format!("a clock is wrong: this host has {host}, and the cluster has {node}"));
     }
     let time = host.min(node.unwrap_or(host));
     if latest > time + SKEW_MAX_MS {

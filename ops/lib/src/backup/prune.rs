@@ -73,9 +73,7 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
     let ids = manifest::ids(&inventory.names);
     let Some(latest) = ids.last().and_then(|id| time_of(id)) else {
         let fix = "give the location that 'ringwood backup create' was given";
-        return Err(
-            Failure::new(Exit::Refused, format!("{store} has no complete backup")).fix(fix),
-        );
+        return Err(Failure::new(Exit::Refused, format!("{store} has no complete backup")).fix(fix));
     };
     let newest = Manifest::load(store, ids[ids.len() - 1]).await;
     let reached = newest.map_err(explain)?.earliest_ms.unwrap_or(latest);
@@ -102,15 +100,12 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
     }
     (it.kept, it.deleted) = ids.into_iter().cloned().partition(|id| kept.contains(id));
     if let Some(logs) = left_out.filter(|logs| !logs.is_empty() && !it.deleted.is_empty()) {
-        it.warnings
-            .push(format!("no remaining backup has {}", logs.join(", ")));
+        it.warnings.push(format!("no remaining backup has {}", logs.join(", ")));
     }
     if !is_dry {
         // A run's announcement goes before its complete manifest, and a format 1 manifest before its parent.
-        let (dead, is_format_1) = (
-            inventory.names.iter(),
-            sizes.0.keys().any(|it| it.starts_with("data/")),
-        );
+        let (dead, is_format_1) =
+            (inventory.names.iter(), sizes.0.keys().any(|it| it.starts_with("data/")));
         let mut dead = Vec::from_iter(dead.filter(|name| !kept.contains(*name)));
         if is_format_1 {
             dead.reverse();
@@ -124,21 +119,13 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
         }
     }
     let mut unneeded = sizes.0;
-    unneeded.extend(
-        store
-            .sizes(manifest::FOLDER)
-            .await?
-            .into_iter()
-            .filter(|it| it.0.contains('#')),
-    );
+    unneeded
+        .extend(store.sizes(manifest::FOLDER).await?.into_iter().filter(|it| it.0.contains('#')));
     unneeded.retain(|name, _| !needs.has(name, latest));
     (it.object_count, it.size) = (unneeded.len(), unneeded.values().sum());
     if let Some(id) = it.kept.last().filter(|_| it.object_count > 0) {
         // S3 calls the one version in a bucket without versioning "null".
-        let version = store
-            .head(&Manifest::path(id))
-            .await?
-            .and_then(|it| it.version);
+        let version = store.head(&Manifest::path(id)).await?.and_then(|it| it.version);
         it.warnings.extend(version.filter(|it| it != "null").map(|_| format!(
             "{store} keeps versions of deleted objects, so this frees no space until a lifecycle rule expires noncurrent versions"
         )));
@@ -167,10 +154,8 @@ async fn choose(
     let (mut kept, mut count) = (BTreeSet::new(), 0);
     let (ids, mut is_running) = (manifest::ids(names), BTreeMap::new());
     for name in names.iter().rev() {
-        let (time, is_complete) = (
-            time_of(name).expect("a manifest's name"),
-            ids.binary_search(&name).is_ok(),
-        );
+        let (time, is_complete) =
+            (time_of(name).expect("a manifest's name"), ids.binary_search(&name).is_ok());
         let is_young = keep.is_young(time, now);
         let is_recent = time + ABANDONED_MS > latest;
         count += usize::from(is_complete);
@@ -185,9 +170,7 @@ async fn choose(
         stays |= match manifest.format {
             1 => time > latest,
             // The run's last manifest decides.
-            _ => *is_running
-                .entry(manifest.run)
-                .or_insert(!is_complete && is_recent),
+            _ => *is_running.entry(manifest.run).or_insert(!is_complete && is_recent),
         };
         if stays {
             kept.insert(name.clone());
@@ -203,8 +186,7 @@ impl Needs {
             self.runs.insert(manifest.run);
         }
         for (group, copy) in &manifest.logs {
-            self.objects
-                .extend(copy.objects(*group).map(|(name, _)| name));
+            self.objects.extend(copy.objects(*group).map(|(name, _)| name));
             if copy.damage.is_some() {
                 self.folders.insert(if manifest.format == 1 {
                     "data".into()

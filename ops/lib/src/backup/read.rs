@@ -37,9 +37,7 @@ pub struct Backup {
 
 /// The blocks of what [`Backup::read`] has returned.
 pub fn blocks(bytes: &[u8]) -> Vec<Block<'_>> {
-    block::blocks(bytes)
-        .map(|it| it.expect("they are validated"))
-        .collect()
+    block::blocks(bytes).map(|it| it.expect("they are validated")).collect()
 }
 
 impl Backup {
@@ -63,12 +61,7 @@ impl Backup {
         }
         let mut catalog = manifest.catalog.clone().expect("the name is not partial");
         catalog.retain_logs(|group| manifest.logs.contains_key(&group));
-        Ok(Self {
-            store,
-            manifest,
-            catalog,
-            is_archive: false,
-        })
+        Ok(Self { store, manifest, catalog, is_archive: false })
     }
 
     /// What `--id` takes for it.
@@ -91,21 +84,13 @@ impl Backup {
     }
 
     pub fn has_log(&self, name: &str) -> bool {
-        self.catalog
-            .topology()
-            .logs
-            .values()
-            .any(|it| it.name == name)
+        self.catalog.topology().logs.values().any(|it| it.name == name)
     }
 
     /// Marks the logs that are being restored from this backup. It is not 0. Those that keep their names share
     /// one, so that a topic's restore can continue by partition.
     pub fn source(&self, name: &str, new_name: &str) -> u64 {
-        let renaming = if name == new_name {
-            String::new()
-        } else {
-            format!("{name}/{new_name}")
-        };
+        let renaming = if name == new_name { String::new() } else { format!("{name}/{new_name}") };
         let log = crc32c(format!("{}/{renaming}", self.manifest.cluster_id).as_bytes());
         self.manifest.written_ms << 32 | u64::from(log | 1)
     }
@@ -113,9 +98,7 @@ impl Backup {
     /// Fails if not all of the log's objects are known.
     pub fn check(&self, group: GroupId) -> Result<(), Failure> {
         let damage = self.manifest.logs[&group].damage.as_ref();
-        damage.map_or(Ok(()), |it| {
-            Err(self.damaged(group, &format!("{it}: it led to records")))
-        })
+        damage.map_or(Ok(()), |it| Err(self.damaged(group, &format!("{it}: it led to records"))))
     }
 
     /// The validated blocks of these logs, in order: one item for each of their objects that ends above `from`.
@@ -149,12 +132,8 @@ impl Backup {
             first_offset: Offset(piece.first),
             end_offset: Offset(piece.end),
         };
-        let (blocks, mut sum) = (
-            fetched
-                .checked(group, Offset(piece.first))
-                .unwrap_or_default(),
-            Sum::new(),
-        );
+        let (blocks, mut sum) =
+            (fetched.checked(group, Offset(piece.first)).unwrap_or_default(), Sum::new());
         for block in &blocks {
             sum.update(&block.header().sum.to_le_bytes());
         }
@@ -167,16 +146,8 @@ impl Backup {
     }
 
     fn lost(&self, group: GroupId, object: &str, is_whole: bool, offsets: Range<u64>) -> Failure {
-        let state = if is_whole {
-            "corrupt"
-        } else {
-            "missing or truncated"
-        };
-        let what = format!(
-            "is {state}: it held offsets {} to {}",
-            offsets.start,
-            offsets.end - 1
-        );
+        let state = if is_whole { "corrupt" } else { "missing or truncated" };
+        let what = format!("is {state}: it held offsets {} to {}", offsets.start, offsets.end - 1);
         self.damaged(group, self.store.damaged(object, &what).cause())
     }
 

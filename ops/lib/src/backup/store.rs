@@ -78,12 +78,7 @@ impl Store {
                 (Arc::new(files), Place::Directory(root))
             }
         };
-        Ok(Self {
-            location: location.to_owned(),
-            objects,
-            place,
-            timeout,
-        })
+        Ok(Self { location: location.to_owned(), objects, place, timeout })
     }
 
     fn bucket(&self) -> Option<&Bucket> {
@@ -111,10 +106,7 @@ impl Store {
                 let time =
                     Duration::from_secs(size / DIRECTORY_RATE_MIN).saturating_add(self.timeout);
                 let result = limit::run(root, access, time, |_| request()).await;
-                result.map_err(|it| Error::Generic {
-                    store: "directory",
-                    source: it.into(),
-                })?
+                result.map_err(|it| Error::Generic { store: "directory", source: it.into() })?
             }
         }
     }
@@ -182,31 +174,25 @@ impl Store {
     /// Returns fewer bytes if the object is missing or truncated.
     pub(super) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, Failure> {
         let Range { start, end } = range;
-        let get = self.send(
-            Access::Read,
-            name,
-            end - start,
-            |objects, path| async move {
-                match objects.get_range(&path, start..end).await {
-                    Err(Error::NotFound { .. }) => Ok(Bytes::new()),
-                    // Stores differ in how they refuse a range that exceeds the object.
-                    Err(error) => match objects.head(&path).await.map(|it| it.size) {
-                        Ok(size) if size <= start => Ok(Bytes::new()),
-                        Ok(size) if size < end => objects.get_range(&path, start..size).await,
-                        _ => Err(error),
-                    },
-                    result => result,
-                }
-            },
-        );
+        let get = self.send(Access::Read, name, end - start, |objects, path| async move {
+            match objects.get_range(&path, start..end).await {
+                Err(Error::NotFound { .. }) => Ok(Bytes::new()),
+                // Stores differ in how they refuse a range that exceeds the object.
+                Err(error) => match objects.head(&path).await.map(|it| it.size) {
+                    Ok(size) if size <= start => Ok(Bytes::new()),
+                    Ok(size) if size < end => objects.get_range(&path, start..size).await,
+                    _ => Err(error),
+                },
+                result => result,
+            }
+        });
         get.await.map_err(|it| self.failure("read from", &it))
     }
 
     /// `None` if the object is missing. Unlike a listing, this does not lag in any store.
     pub(super) async fn head(&self, name: &str) -> Result<Option<ObjectMeta>, Failure> {
-        let head = self.send(Access::Read, name, 0, |objects, path| async move {
-            objects.head(&path).await
-        });
+        let head = self
+            .send(Access::Read, name, 0, |objects, path| async move { objects.head(&path).await });
         match head.await {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some).map_err(|it| self.failure("read from", &it)),
@@ -217,14 +203,11 @@ impl Store {
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         match &self.place {
             Place::Directory(root) => {
-                self.in_directory(Access::Read, root, files::list, folder)
-                    .await
+                self.in_directory(Access::Read, root, files::list, folder).await
             }
             Place::Bucket(bucket) => {
-                let listed = bucket
-                    .list(folder, false)
-                    .await
-                    .map_err(|it| self.failure("list", &it))?;
+                let listed =
+                    bucket.list(folder, false).await.map_err(|it| self.failure("list", &it))?;
                 Ok(listed.into_iter().map(|it| it.0).collect())
             }
         }
@@ -234,14 +217,11 @@ impl Store {
     pub(super) async fn sizes(&self, folder: &str) -> Result<BTreeMap<String, u64>, Failure> {
         match &self.place {
             Place::Directory(root) => {
-                self.in_directory(Access::Read, root, files::sizes, folder)
-                    .await
+                self.in_directory(Access::Read, root, files::sizes, folder).await
             }
             Place::Bucket(bucket) => {
-                let listed = bucket
-                    .list(folder, true)
-                    .await
-                    .map_err(|it| self.failure("list", &it))?;
+                let listed =
+                    bucket.list(folder, true).await.map_err(|it| self.failure("list", &it))?;
                 Ok(listed
                     .into_iter()
                     .map(|(name, size)| (format!("{folder}/{name}"), size))
@@ -254,9 +234,7 @@ impl Store {
     pub(super) async fn delete(&self, names: &[String]) -> Result<(), Failure> {
         let bucket = match &self.place {
             Place::Directory(root) => {
-                return self
-                    .in_directory(Access::Write, root, files::delete, names)
-                    .await;
+                return self.in_directory(Access::Write, root, files::delete, names).await;
             }
             Place::Bucket(bucket) => bucket,
         };
@@ -272,10 +250,7 @@ impl Store {
                 Err(error) => Err(self.failure("delete from", &error)),
             }
         });
-        deletions
-            .buffer_unordered(DELETION_COUNT_MAX)
-            .try_collect()
-            .await
+        deletions.buffer_unordered(DELETION_COUNT_MAX).try_collect().await
     }
 
     async fn in_directory<A, T: Send + 'static>(
@@ -290,9 +265,7 @@ impl Store {
     {
         let (path, argument) = (root.to_owned(), argument.to_owned());
         let work = move |idle: &Idle| work(&path, argument.borrow(), idle);
-        let result = limit::blocking(root, access, self.timeout, work)
-            .await
-            .flatten();
+        let result = limit::blocking(root, access, self.timeout, work).await.flatten();
         let verb = match access {
             Access::Read => "list",
             Access::Write => "delete from",

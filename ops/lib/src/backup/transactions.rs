@@ -143,10 +143,7 @@ mod tests {
                 let logs = BTreeSet::from(LOGS);
                 (producer, Decision { offset, logs })
             });
-            Decided {
-                end: self.position,
-                commits: BTreeMap::from_iter(commits),
-            }
+            Decided { end: self.position, commits: BTreeMap::from_iter(commits) }
         }
     }
 

@@ -22,9 +22,7 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
     }
     let address = match text.rsplit_once(':') {
         Some((host, last)) if is_ipv6(text) && is_ipv6(host) && is_port(last) => {
-            return Err(format!(
-                "'{text}' is ambiguous: write [{host}]:{last} or [{text}]"
-            ));
+            return Err(format!("'{text}' is ambiguous: write [{host}]:{last} or [{text}]"));
         }
         _ if is_ipv6(text) => format!("[{text}]:{port}"),
         _ if text.ends_with(']') => format!("{text}:{port}"),

@@ -60,11 +60,7 @@ impl Failure {
     /// `cause` is one line without a full stop.
     pub fn new(exit: Exit, cause: impl fmt::Display) -> Self {
         assert_ne!(exit, Exit::Ok, "a failure must not look like success");
-        Self {
-            exit,
-            cause: cause.to_string(),
-            fix: None,
-        }
+        Self { exit, cause: cause.to_string(), fix: None }
     }
 
     /// Adds one line that tells the user what to do.
@@ -114,10 +110,7 @@ mod tests {
     fn every_code_is_in_the_help() {
         for code in [0, 1, 2, 3, 4, 5, 6, 7, 8, 130] {
             let line = format!("{code:>5}  ");
-            assert!(
-                EXIT_CODES_HELP.lines().any(|l| l.starts_with(&line)),
-                "{code} is missing"
-            );
+            assert!(EXIT_CODES_HELP.lines().any(|l| l.starts_with(&line)), "{code} is missing");
         }
     }
 }

@@ -30,24 +30,13 @@ pub struct Finding {
 
 impl Finding {
     pub fn ok(check: &'static str, finding: impl Into<String>) -> Self {
-        Self {
-            check,
-            state: State::Ok,
-            finding: finding.into(),
-            cause: None,
-            fix: None,
-        }
+        Self { check, state: State::Ok, finding: finding.into(), cause: None, fix: None }
     }
 
     /// Marks the finding as a problem.
     pub fn problem(self, state: State, cause: impl Into<String>, fix: impl Into<String>) -> Self {
         assert_ne!(state, State::Ok, "a problem cannot have state Ok");
-        Self {
-            state,
-            cause: Some(cause.into()),
-            fix: Some(fix.into()),
-            ..self
-        }
+        Self { state, cause: Some(cause.into()), fix: Some(fix.into()), ..self }
     }
 }
 

@@ -17,12 +17,7 @@ use crate::cli::{address, profile, tls};
 pub struct Global {
     /// Nodes to connect to; one is enough to discover the rest [default: 127.0.0.1, ports 7401 to
     /// 7403]
-    #[arg(
-        long,
-        global = true,
-        value_name = "HOST:PORT,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
     #[arg(env = "RINGWOOD_ENDPOINTS", value_parser = parse_endpoint)]
     #[arg(hide_env_values = true, hide_default_value = true)]
     #[arg(default_value = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")]
@@ -94,9 +89,9 @@ fn parse_plain_name(text: &str, size_max: usize) -> Result<String, String> {
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match text.chars().find(|c| !allowed(*c)) {
-        Some(c) => Err(format!(
-            "{c:?} is not allowed in a name; use letters, digits, '-', '_' and '.'"
-        )),
+        Some(c) => {
+            Err(format!("{c:?} is not allowed in a name; use letters, digits, '-', '_' and '.'"))
+        }
         None if text.starts_with(['.', '-']) => Err("a name must not start with '.' or '-'".into()),
         None => Ok(text.to_string()),
     }
@@ -120,18 +115,7 @@ mod tests {
             assert_eq!(parse_name(text).as_deref(), Ok(text));
         }
         let long = "x".repeat(NAME_SIZE_MAX + 1);
-        for text in [
-            "",
-            "..",
-            "-x",
-            "a/b",
-            "a b",
-            "ü",
-            "a\n",
-            "a,b",
-            "a=b",
-            long.as_str(),
-        ] {
+        for text in ["", "..", "-x", "a/b", "a b", "ü", "a\n", "a,b", "a=b", long.as_str()] {
             assert!(parse_name(text).is_err(), "{text:?} was taken");
         }
     }

@@ -18,12 +18,7 @@ static FORMAT: OnceLock<Format> = OnceLock::new();
 #[command(next_help_heading = "Logging")]
 pub struct Flags {
     /// Format of the server log on stderr
-    #[arg(
-        long,
-        value_name = "FORMAT",
-        default_value = "text",
-        ignore_case = true
-    )]
+    #[arg(long, value_name = "FORMAT", default_value = "text", ignore_case = true)]
     #[arg(env = "RINGWOOD_LOG_FORMAT", hide_env_values = true)]
     log_format: Format,
 
@@ -116,12 +111,7 @@ pub fn log_notices(node: &ringwood_net::Node) {
 fn log_audit_events(node: &ringwood_net::Node) {
     let (events, node) = (node.security().take_audit_events(), node.name());
     for Event { kind, actor, what } in events.list {
-        let Actor {
-            user,
-            from,
-            port,
-            via,
-        } = actor;
+        let Actor { user, from, port, via } = actor;
         let event = kind.name();
         tracing::info!(node, event, user, from, port, via, what, "audit");
     }

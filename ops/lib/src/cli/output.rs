@@ -47,11 +47,7 @@ pub fn print(text: &str) -> Result<Reader, Failure> {
         return Ok(Reader::Present);
     }
     let mut stdout = Blocking(io::stdout().lock());
-    written(
-        stdout
-            .write_all(text.as_bytes())
-            .and_then(|()| stdout.flush()),
-    )
+    written(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()))
 }
 
 /// Writes indented JSON and a newline.
@@ -66,10 +62,8 @@ pub fn written(result: io::Result<()>) -> Result<Reader, Failure> {
     match result {
         Ok(()) => Ok(Reader::Present),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
-        Err(error) => Err(
-            Failure::new(Exit::Internal, format!("cannot write to stdout: {error}"))
-                .fix("check whether stdout is closed or goes to a full disk"),
-        ),
+        Err(error) => Err(Failure::new(Exit::Internal, format!("cannot write to stdout: {error}"))
+            .fix("check whether stdout is closed or goes to a full disk")),
     }
 }
 
@@ -110,19 +104,12 @@ pub(crate) struct RecordWriter {
 impl RecordWriter {
     /// Ends each record with a newline unless `raw`.
     pub(crate) fn new(raw: bool) -> Self {
-        Self {
-            out: BufWriter::with_capacity(128 << 10, Blocking(io::stdout().lock())),
-            raw,
-        }
+        Self { out: BufWriter::with_capacity(128 << 10, Blocking(io::stdout().lock())), raw }
     }
 
     pub(crate) fn write(&mut self, record: &[u8]) -> Result<Reader, Failure> {
         let end: &[u8] = if self.raw { b"" } else { b"\n" };
-        written(
-            self.out
-                .write_all(record)
-                .and_then(|()| self.out.write_all(end)),
-        )
+        written(self.out.write_all(record).and_then(|()| self.out.write_all(end)))
     }
 
     pub(crate) fn flush(&mut self) -> Result<Reader, Failure> {
@@ -140,9 +127,7 @@ pub fn message(text: impl std::fmt::Display) {
 
 /// The program name as invoked, so that suggested commands can be pasted.
 pub fn program() -> String {
-    std::env::args_os()
-        .next()
-        .map_or("ringwood".into(), |it| it.to_string_lossy().into())
+    std::env::args_os().next().map_or("ringwood".into(), |it| it.to_string_lossy().into())
 }
 
 /// An empty table without borders.
@@ -159,10 +144,7 @@ pub fn table_text(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
-    table
-        .lines()
-        .map(|line| format!("{}\n", line.trim_end()))
-        .collect()
+    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 #[cfg(test)]
@@ -175,9 +157,7 @@ mod tests {
         rustix::io::ioctl_fionbio(&writer, true).expect("a pipe");
         let read = std::thread::spawn(|| io::read_to_string(reader));
         let text = "line\n".repeat(1 << 20);
-        Blocking(writer)
-            .write_all(text.as_bytes())
-            .expect("the write blocks instead of failing");
+        Blocking(writer).write_all(text.as_bytes()).expect("the write blocks instead of failing");
         assert!(read.join().expect("no panic").expect("text") == text);
     }
 

@@ -17,10 +17,7 @@ thread_local! {
 pub fn abort_on_panic(exempt: &'static [&str]) {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if thread::current()
-            .name()
-            .is_some_and(|name| exempt.contains(&name))
-        {
+        if thread::current().name().is_some_and(|name| exempt.contains(&name)) {
             // Queued, so that a full pipe cannot block the thread.
             super::output::message(info);
         } else if !IS_EXPECTED.get() {

@@ -55,11 +55,7 @@ pub struct Profile {
 /// The directory of the profiles. The XDG specification says to ignore a relative path.
 pub fn directory() -> PathBuf {
     let chosen = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
-    let usual = || {
-        std::env::home_dir()
-            .unwrap_or_else(|| "/".into())
-            .join(".config")
-    };
+    let usual = || std::env::home_dir().unwrap_or_else(|| "/".into()).join(".config");
     let base = chosen.filter(|it| it.is_absolute()).unwrap_or_else(usual);
     base.join("ringwood/profiles")
 }
@@ -70,10 +66,7 @@ pub fn path(name: &str) -> PathBuf {
 
 /// The names of the saved profiles, sorted.
 pub fn names() -> Vec<String> {
-    let entries = std::fs::read_dir(directory())
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = std::fs::read_dir(directory()).into_iter().flatten().flatten();
     let name =
         |it: std::fs::DirEntry| parse_name(it.file_name().to_str()?.strip_suffix(".toml")?).ok();
     let mut names: Vec<String> = entries.filter_map(name).collect();
@@ -108,18 +101,11 @@ impl Profile {
                 [] => "create it with 'ringwood profile save'".to_owned(),
                 names => format!("use one of {}", names.join(", ")),
             };
-            return Err(error(
-                directory().display(),
-                format!("there is no profile '{name}'"),
-                fix,
-            ));
+            return Err(error(directory().display(), format!("there is no profile '{name}'"), fix));
         }
         for entry in toml_file::read(&path, &KEYS)? {
             let invalid = |cause: String| {
-                let cause = format!(
-                    "invalid value '{}' for '{}': {cause}",
-                    entry.value, entry.key
-                );
+                let cause = format!("invalid value '{}' for '{}': {cause}", entry.value, entry.key);
                 error(&entry.place, cause, "correct the line, or remove it")
             };
             let file = Some(toml_file::resolve(&path, &entry.value));
@@ -145,10 +131,9 @@ impl Profile {
 /// Fills in what neither a flag nor the environment has set.
 pub fn apply(global: &mut Global) -> Result<(), clap::Error> {
     let flag = global.profile.profile.clone();
-    let (Some(source), Some(name)) = (
-        global.profile.endpoints_source,
-        flag.clone().or_else(selected),
-    ) else {
+    let (Some(source), Some(name)) =
+        (global.profile.endpoints_source, flag.clone().or_else(selected))
+    else {
         return Ok(());
     };
     let profile = Profile::read(&name)?;
@@ -176,10 +161,7 @@ pub fn apply(global: &mut Global) -> Result<(), clap::Error> {
         ValueSource::DefaultValue => global.endpoints = profile.endpoints,
         ValueSource::EnvVariable
             if is_destructive
-                && !global
-                    .endpoints
-                    .iter()
-                    .all(|it| profile.endpoints.contains(it)) =>
+                && !global.endpoints.iter().all(|it| profile.endpoints.contains(it)) =>
         {
             global.profile.overridden = Some((name, profile.endpoints));
         }
@@ -191,8 +173,6 @@ pub fn apply(global: &mut Global) -> Result<(), clap::Error> {
         _ => {}
     }
     global.cluster = global.cluster.take().or(profile.cluster);
-    global
-        .tls
-        .complete([profile.tls_cert, profile.tls_key, profile.tls_ca]);
+    global.tls.complete([profile.tls_cert, profile.tls_key, profile.tls_ca]);
     Ok(())
 }

@@ -53,13 +53,8 @@ pub fn of_config(error: &ConfigError) -> Failure {
     match error {
         ConfigError::NotInitialised { path } => {
             let path = path.display();
-            Failure::new(
-                Exit::Refused,
-                format!("{path} is not a Ringwood data directory"),
-            )
-            .fix(format!(
-                "create it with 'ringwood init {path} ..', or try 'ringwood dev'"
-            ))
+            Failure::new(Exit::Refused, format!("{path} is not a Ringwood data directory"))
+                .fix(format!("create it with 'ringwood init {path} ..', or try 'ringwood dev'"))
         }
         ConfigError::NotEmpty { .. } => refused(error).fix("use a new or empty directory"),
         ConfigError::Damaged { .. } => refused(error)
@@ -104,9 +99,8 @@ pub fn of_disk(error: &DiskError) -> Failure {
         DiskError::Io { error: io, .. } => match io {
             IoError::DiskFull => {
                 let journal = show_size(JOURNAL_FILE_SIZE * u64::from(JOURNAL_FILE_COUNT));
-                refused(error).fix(format!(
-                    "free some disk space; a new node needs more than {journal}"
-                ))
+                refused(error)
+                    .fix(format!("free some disk space; a new node needs more than {journal}"))
             }
             IoError::Denied | IoError::ReadOnly => refused(error).fix("use a writable directory"),
             IoError::Other(errno) if is_wrong_file_type(*errno) => refused(error).fix(
@@ -123,9 +117,7 @@ pub fn of_disk(error: &DiskError) -> Failure {
 
 /// Whether a file was found in place of a directory, or the reverse.
 fn is_wrong_file_type(errno: i32) -> bool {
-    [Errno::NOTDIR, Errno::ISDIR]
-        .map(Errno::raw_os_error)
-        .contains(&errno)
+    [Errno::NOTDIR, Errno::ISDIR].map(Errno::raw_os_error).contains(&errno)
 }
 
 /// Fails if no node answers and one refuses the connection, as after a user is deleted, a certificate
@@ -136,10 +128,7 @@ pub async fn require_admitted(client: &Client) -> Result<(), Failure> {
         match report.result {
             Ok(_) => return Ok(()),
             Err(fault) if fault.is_denied() => {
-                result = Err(with_exit(
-                    Exit::Auth,
-                    format!("{}: {fault}", report.address),
-                ));
+                result = Err(with_exit(Exit::Auth, format!("{}: {fault}", report.address)));
             }
             Err(fault) => result = result.and(require_capacity(&report.address, &fault)),
         }
@@ -150,13 +139,10 @@ pub async fn require_admitted(client: &Client) -> Result<(), Failure> {
 /// Fails if the node has refused the connection because it has too many.
 pub(crate) fn require_capacity(address: &str, fault: &LinkFault) -> Result<(), Failure> {
     match fault {
-        LinkFault::Refused {
-            reason: Some(RefusedReason::Overloaded),
-            ..
-        } => Err(
-            Failure::new(Exit::Unreachable, format!("{address}: {fault}"))
-                .fix("the node is running; close other clients, or raise the limit that it names"),
-        ),
+        LinkFault::Refused { reason: Some(RefusedReason::Overloaded), .. } => {
+            Err(Failure::new(Exit::Unreachable, format!("{address}: {fault}"))
+                .fix("the node is running; close other clients, or raise the limit that it names"))
+        }
         _ => Ok(()),
     }
 }

@@ -107,17 +107,11 @@ pub fn complete(
         .collect();
     let keys: Vec<&str> = options(serve).map(key).collect();
     let mut notes = unknown_variables(&environment, &keys);
-    let unset: Vec<&str> = Vec::from_iter(
-        given
-            .get_many::<String>("unset")
-            .into_iter()
-            .flatten()
-            .map(String::as_str),
-    );
+    let unset: Vec<&str> =
+        Vec::from_iter(given.get_many::<String>("unset").into_iter().flatten().map(String::as_str));
     if let Some(name) = unset.iter().find(|it| !keys.contains(it)) {
-        let fix = closest(name, &keys).map_or("see 'ringwood serve --help'".into(), |it| {
-            format!("did you mean '{it}'?")
-        });
+        let fix = closest(name, &keys)
+            .map_or("see 'ringwood serve --help'".into(), |it| format!("did you mean '{it}'?"));
         return Err(error("--unset", format!("unknown option '{name}'"), fix));
     }
     let file = given.get_one::<PathBuf>("config").cloned();
@@ -176,12 +170,7 @@ pub fn complete(
         );
     }
     // Before the first flag or argument of the verb, where no word can be taken for a flag's value.
-    let verb = line
-        .iter()
-        .skip(1)
-        .position(|it| it == "serve")
-        .expect("it was matched")
-        + 2;
+    let verb = line.iter().skip(1).position(|it| it == "serve").expect("it was matched") + 2;
     line.splice(verb..verb, words);
     Ok((line, notes))
 }
@@ -211,11 +200,7 @@ fn from_environment<'a>(serve: &'a Command, environment: &Environment) -> Vec<Se
         let shared = option.get_env().map(|it| it.display().to_string());
         for place in [variable(key(option))].into_iter().chain(shared) {
             if let Some(value) = environment.get(&place).cloned() {
-                settings.push(Setting {
-                    option,
-                    value,
-                    place,
-                });
+                settings.push(Setting { option, value, place });
             }
         }
     }
@@ -229,27 +214,17 @@ fn from_file<'a>(
 ) -> Result<Vec<Setting<'a>>, clap::Error> {
     let mut settings = Vec::new();
     for entry in toml_file::read(file, keys)? {
-        let option = options(serve)
-            .find(|it| key(it) == entry.key)
-            .expect("a known key");
+        let option = options(serve).find(|it| key(it) == entry.key).expect("a known key");
         if entry.is_boolean && !is_of::<bool>(option) {
             let cause = format!("'{}' is not a switch", entry.key);
-            return Err(error(
-                entry.place,
-                cause,
-                "give it a value, or remove the line",
-            ));
+            return Err(error(entry.place, cause, "give it a value, or remove the line"));
         }
         let value = match is_of::<PathBuf>(option) && !entry.value.is_empty() {
             true => toml_file::resolve(file, &entry.value).into(),
             false if is_of::<(String, PathBuf)>(option) => resolve_each(file, &entry.value).into(),
             false => entry.value.into(),
         };
-        settings.push(Setting {
-            option,
-            value,
-            place: entry.place,
-        });
+        settings.push(Setting { option, value, place: entry.place });
     }
     Ok(settings)
 }
@@ -293,25 +268,14 @@ impl Setting<'_> {
 
     /// Checks the value by parsing it alone. Returns the option that it requires.
     fn needed(&self, serve: &Command) -> Result<Option<String>, clap::Error> {
-        let alone = serve
-            .clone()
-            .mut_args(|it| it.required(false).env(None::<&str>));
+        let alone = serve.clone().mut_args(|it| it.required(false).env(None::<&str>));
         let Err(refusal) = alone.try_get_matches_from(["serve".into(), self.word()]) else {
             return Ok(None);
         };
-        let context = |kind| {
-            refusal
-                .get(kind)
-                .map(ToString::to_string)
-                .filter(|it| !it.is_empty())
-        };
+        let context = |kind| refusal.get(kind).map(ToString::to_string).filter(|it| !it.is_empty());
         if refusal.kind() == ErrorKind::MissingRequiredArgument {
             let missing = context(ContextKind::InvalidArg).unwrap_or_default();
-            return Ok(missing
-                .trim_start_matches('-')
-                .split([' ', '['])
-                .next()
-                .map(str::to_owned));
+            return Ok(missing.trim_start_matches('-').split([' ', '[']).next().map(str::to_owned));
         }
         if self.is_off() {
             return Ok(None);
@@ -321,10 +285,7 @@ impl Setting<'_> {
         if let Some(source) = std::error::Error::source(&refusal) {
             cause += &format!(": {source}");
         }
-        let fix = match (
-            context(ContextKind::SuggestedValue),
-            context(ContextKind::ValidValue),
-        ) {
+        let fix = match (context(ContextKind::SuggestedValue), context(ContextKind::ValidValue)) {
             _ if is_of::<bool>(self.option) => "use true or false".to_owned(),
             (Some(similar), _) => format!("did you mean '{similar}'?"),
             (None, Some(valid)) => format!("use one of {valid}"),

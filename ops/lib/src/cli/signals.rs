@@ -84,8 +84,5 @@ fn is_hangup_ignored() -> bool {
 }
 
 fn refused(error: io::Error) -> Failure {
-    Failure::new(
-        Exit::Internal,
-        format!("cannot install signal handlers: {error}"),
-    )
+    Failure::new(Exit::Internal, format!("cannot install signal handlers: {error}"))
 }

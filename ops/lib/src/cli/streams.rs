@@ -50,26 +50,18 @@ pub(crate) struct Stream {
 
 impl Stream {
     const fn new() -> Self {
-        Self {
-            queue: OnceLock::new(),
-            pending: Mutex::new(0),
-            written: Condvar::new(),
-        }
+        Self { queue: OnceLock::new(), pending: Mutex::new(0), written: Condvar::new() }
     }
 
     fn start(&'static self, mut stream: impl Write + Send + 'static) {
         let (sender, receiver) = sync_channel::<String>(QUEUE_SIZE);
-        let writer = std::thread::Builder::new()
-            .name("output".into())
-            .spawn(move || {
-                for text in receiver {
-                    let _ = stream
-                        .write_all(text.as_bytes())
-                        .and_then(|()| stream.flush());
-                    *self.pending.lock().expect("a panic aborts") -= 1;
-                    self.written.notify_all();
-                }
-            });
+        let writer = std::thread::Builder::new().name("output".into()).spawn(move || {
+            for text in receiver {
+                let _ = stream.write_all(text.as_bytes()).and_then(|()| stream.flush());
+                *self.pending.lock().expect("a panic aborts") -= 1;
+                self.written.notify_all();
+            }
+        });
         if writer.is_ok() {
             let _ = self.queue.set(sender);
         }
@@ -93,9 +85,6 @@ impl Stream {
 
     fn wait(&self) {
         let pending = self.pending.lock().expect("a panic aborts");
-        drop(
-            self.written
-                .wait_timeout_while(pending, WRITE_TIMEOUT, |count| *count > 0),
-        );
+        drop(self.written.wait_timeout_while(pending, WRITE_TIMEOUT, |count| *count > 0));
     }
 }

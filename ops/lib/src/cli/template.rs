@@ -152,10 +152,7 @@ mod tests {
             let pieces = ["%", "\\", "x", "s", "n", "é", "4", "+"];
             let text = (0..random.u8(..6)).filter_map(|_| random.choice(pieces));
             let text = String::from_iter(text);
-            assert!(
-                Template::parse(&text).is_err() || text.contains("%s"),
-                "{text}"
-            );
+            assert!(Template::parse(&text).is_err() || text.contains("%s"), "{text}");
         }
     }
 }

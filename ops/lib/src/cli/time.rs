@@ -15,8 +15,7 @@ pub fn now() -> i64 {
 }
 
 fn millis(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as i64)
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
 /// Parses an RFC 3339 time, a date, an age such as `15m`, `@SECONDS` or milliseconds. Warns if the
@@ -102,20 +101,12 @@ fn read_compact_date(digits: &str) -> Option<i64> {
     let full = format!("{digits:0<14}");
     let [month, day, hour, minute, second] = [4, 6, 8, 10, 12].map(|at| full.get(at..at + 2));
     let year = full.get(..4)?;
-    utc(&format!(
-        "{year}-{}-{}T{}:{}:{}",
-        month?, day?, hour?, minute?, second?
-    ))
+    utc(&format!("{year}-{}-{}T{}:{}:{}", month?, day?, hour?, minute?, second?))
 }
 
 /// Reads seconds since 1970, or another unit if one is given.
 fn read_epoch(text: &str) -> Result<i64, String> {
-    let units = [
-        ("ms", 1_000_000),
-        ("us", 1_000),
-        ("ns", 1),
-        ("s", 1_000_000_000),
-    ];
+    let units = [("ms", 1_000_000), ("us", 1_000), ("ns", 1), ("s", 1_000_000_000)];
     let (number, nanos) = units
         .into_iter()
         .find_map(|(unit, nanos)| Some((text.strip_suffix(unit)?, nanos)))
@@ -126,9 +117,7 @@ fn read_epoch(text: &str) -> Result<i64, String> {
     };
     match time.and_then(|time| i64::try_from(time).ok()) {
         Some(time) if time < END || text.ends_with("ms") => Ok(time),
-        Some(_) => Err(format!(
-            "that is after the year 9999; write @{number}ms for milliseconds"
-        )),
+        Some(_) => Err(format!("that is after the year 9999; write @{number}ms for milliseconds")),
         None => Err("expected seconds since 1970, as in @1738324800, or add ms, us or ns".into()),
     }
 }
@@ -167,11 +156,7 @@ fn read_offset(zone: &str) -> Option<i64> {
         _ => minutes.strip_prefix(':').unwrap_or(minutes),
     };
     let offset = utc(&format!("1970-01-01T{hours}:{minutes}:00"))?;
-    Some(if zone.starts_with('-') {
-        -offset
-    } else {
-        offset
-    })
+    Some(if zone.starts_with('-') { -offset } else { offset })
 }
 
 fn read_age(text: &str, now: i64) -> Option<(i64, Option<String>)> {

@@ -33,11 +33,10 @@ pub struct Files {
 
 impl Files {
     pub fn complete_from_environment(&mut self) {
-        self.complete(VARIABLES.map(|name| {
-            std::env::var_os(name)
-                .filter(|it| !it.is_empty())
-                .map(PathBuf::from)
-        }));
+        self.complete(
+            VARIABLES
+                .map(|name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from)),
+        );
     }
 
     /// Fills in the files that are unset. If the certificate is set, the given key is ignored too,
@@ -52,14 +51,9 @@ impl Files {
     /// The variables with which a child process connects in the same way. An empty one counts as unset.
     pub fn environment(&self) -> impl Iterator<Item = (&str, PathBuf)> {
         let paths = [&self.tls_cert, &self.tls_key, &self.tls_ca].map(|it| {
-            it.as_ref()
-                .and_then(|path| std::path::absolute(path).ok())
-                .unwrap_or_default()
+            it.as_ref().and_then(|path| std::path::absolute(path).ok()).unwrap_or_default()
         });
-        VARIABLES
-            .into_iter()
-            .zip(paths)
-            .filter(|_| self.tls_cert.is_some())
+        VARIABLES.into_iter().zip(paths).filter(|_| self.tls_cert.is_some())
     }
 
     /// `None` for plaintext.
@@ -69,11 +63,10 @@ impl Files {
                 load(certificate, self.tls_key.as_deref(), self.tls_ca.as_deref()).map(Some)
             }
             None if self.tls_key.is_none() && self.tls_ca.is_none() => Ok(None),
-            None => Err(Failure::new(
-                Exit::Usage,
-                "a TLS key or CA was given without a certificate",
-            )
-            .fix("add --tls-cert")),
+            None => {
+                Err(Failure::new(Exit::Usage, "a TLS key or CA was given without a certificate")
+                    .fix("add --tls-cert"))
+            }
         }
     }
 }

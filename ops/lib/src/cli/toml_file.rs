@@ -76,12 +76,7 @@ fn parse(path: &Path, text: &str, keys: &[&str]) -> Result<Vec<Entry>, clap::Err
                 "put names that contain a '.' in quotes, and use one level of brackets",
             ));
         };
-        entries.push(Entry {
-            key,
-            value: text,
-            is_boolean: value.is_bool(),
-            place,
-        });
+        entries.push(Entry { key, value: text, is_boolean: value.is_bool(), place });
     }
     Ok(entries)
 }
@@ -132,41 +127,23 @@ mod tests {
     #[test]
     fn every_error_names_its_line_and_no_input_panics() {
         let good = ["a = 1", "b_c = ['x', 2]", "d = { k = 'v' }"];
-        let bad = [
-            "typo = 1",
-            "e = 7d",
-            "e: 1",
-            "e = 'é",
-            "e = [[1]]",
-            "[f]",
-            "--e = 1",
-        ];
+        let bad = ["typo = 1", "e = 7d", "e: 1", "e = 'é", "e = [[1]]", "[f]", "--e = 1"];
         let parsed = |text: &str| parse(Path::new("f"), text, &["a", "b-c", "d", "e"]);
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..300 {
             let mut lines = [&good[..], &["", "# é"]].concat();
             random.shuffle(&mut lines);
-            let mut values: Vec<_> = parsed(&lines.join("\n"))
-                .unwrap()
-                .into_iter()
-                .map(|it| it.value)
-                .collect();
+            let mut values: Vec<_> =
+                parsed(&lines.join("\n")).unwrap().into_iter().map(|it| it.value).collect();
             values.sort();
             assert_eq!(values, ["1", "k=v", "x,2"]);
             let at = random.usize(..=lines.len());
             lines.insert(at, bad[random.usize(..bad.len())]);
             let mut text = lines.join("\n");
             let error = parsed(&text).unwrap_err().to_string();
-            assert!(
-                error.contains(&format!(" f:{}: ", at + 1)),
-                "{text}\n{error}"
-            );
+            assert!(error.contains(&format!(" f:{}: ", at + 1)), "{text}\n{error}");
             text.truncate(text.floor_char_boundary(random.usize(..text.len())));
-            assert!(
-                parsed(&text)
-                    .err()
-                    .is_none_or(|it| it.to_string().contains(" f:"))
-            );
+            assert!(parsed(&text).err().is_none_or(|it| it.to_string().contains(" f:")));
         }
     }
 }

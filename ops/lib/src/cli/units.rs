@@ -11,21 +11,12 @@ use bytesize::ByteSize;
 use super::output;
 
 /// Units that durations are shown in, longest first, in nanoseconds.
-const TIME_UNITS: [(&str, u64); 4] = [
-    ("s", 1_000_000_000),
-    ("ms", 1_000_000),
-    ("us", 1_000),
-    ("ns", 1),
-];
+const TIME_UNITS: [(&str, u64); 4] =
+    [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000), ("ns", 1)];
 
 /// Units that sizes are shown in, largest first, in bytes.
-const SIZE_UNITS: [(&str, u64); 5] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("B", 1),
-];
+const SIZE_UNITS: [(&str, u64); 5] =
+    [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// Reads a duration such as `250ms`, `1.5s`, `1m30s` or `7 days`. Units are humantime's, in any
 /// case. Warns if a minute may have been meant as a month.
@@ -61,9 +52,7 @@ pub(super) fn minute_or_month(text: &str) -> Option<String> {
         terms[at].1 == "M" || terms[at].1 == "m" && is_month_position
     })?;
     let (n, unit) = terms[at];
-    Some(format!(
-        "'{n}{unit}' means minutes; write {n}min or {n}month"
-    ))
+    Some(format!("'{n}{unit}' means minutes; write {n}min or {n}month"))
 }
 
 /// Prints a warning about a value, once even if the value is parsed again.
@@ -138,18 +127,13 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
     let text = text.trim().replace(" per ", "/");
     let (amount, period) = text.split_once('/').unwrap_or((&text, "s"));
     let amount = amount.trim_end();
-    if let Some(number) = amount
-        .strip_suffix('b')
-        .filter(|it| it.ends_with(['K', 'M', 'G', 'T']))
-    {
+    if let Some(number) = amount.strip_suffix('b').filter(|it| it.ends_with(['K', 'M', 'G', 'T'])) {
         return Err(format!(
             "'{amount}' is ambiguous: write {number}B for bytes or {number}bit for bits"
         ));
     }
     let lower = amount.replace("Bps", "B").to_ascii_lowercase();
-    let bits = ["bits", "bit", "bps"]
-        .iter()
-        .find_map(|unit| lower.strip_suffix(unit));
+    let bits = ["bits", "bit", "bps"].iter().find_map(|unit| lower.strip_suffix(unit));
     let rate = || {
         let size = match bits {
             Some(bits) => parse_size(bits).ok()? / 8,
@@ -166,10 +150,7 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
 /// Shows a duration with three significant digits or more: `41us`, `1.30ms`, `12.0s`.
 pub fn show_duration(duration: Duration) -> String {
     // Measured durations are short, so seconds are the largest unit.
-    show(
-        duration.as_nanos().try_into().unwrap_or(u64::MAX),
-        &TIME_UNITS,
-    )
+    show(duration.as_nanos().try_into().unwrap_or(u64::MAX), &TIME_UNITS)
 }
 
 /// Shows a size with three significant digits or more: `512B`, `64KiB`, `1.50MiB`.
@@ -201,17 +182,12 @@ pub(super) fn multiply(number: &str, scale: u64) -> Option<u64> {
     let fraction_scale = 10u64.checked_pow(fraction.len().try_into().ok()?)?;
     let fraction: u64 = fraction.parse().ok()?;
     let fraction = u128::from(fraction) * u128::from(scale) / u128::from(fraction_scale);
-    whole
-        .checked_mul(scale)?
-        .checked_add(fraction.try_into().ok()?)
+    whole.checked_mul(scale)?.checked_add(fraction.try_into().ok()?)
 }
 
 fn show(amount: u64, units: &[(&str, u64)]) -> String {
-    let (name, scale) = units
-        .iter()
-        .find(|(_, scale)| amount >= *scale)
-        .or(units.last())
-        .expect("units exist");
+    let (name, scale) =
+        units.iter().find(|(_, scale)| amount >= *scale).or(units.last()).expect("units exist");
     if amount.is_multiple_of(*scale) {
         return format!("{}{name}", amount / scale);
     }
@@ -312,16 +288,13 @@ mod tests {
     #[test]
     fn random_input_agrees_with_the_libraries() {
         let mut random = fastrand::Rng::with_seed(1);
-        let pieces = [
-            "1", "25", "0", " ", ".", "m", "s", "d", "gb", "ki", "µ", "-",
-        ];
+        let pieces = ["1", "25", "0", " ", ".", "m", "s", "d", "gb", "ki", "µ", "-"];
         for _ in 0..10_000 {
             let duration = Duration::from_nanos(random.u64(..) >> random.u32(..64));
             let text = humantime::format_duration(duration).to_string();
             assert_eq!(parse_duration(&text), Ok(duration), "{text}");
-            let text: String = (0..random.usize(..5))
-                .filter_map(|_| random.choice(pieces))
-                .collect();
+            let text: String =
+                (0..random.usize(..5)).filter_map(|_| random.choice(pieces)).collect();
             if let Ok(duration) = parse_duration(&text) {
                 assert_eq!(humantime::parse_duration(&text), Ok(duration), "{text:?}");
             }
@@ -346,16 +319,9 @@ mod tests {
         ] {
             assert_eq!(parse_size(text), Ok(size), "{text}");
         }
-        for text in [
-            "",
-            "KiB",
-            "1,5GB",
-            "1 5GB",
-            "-1",
-            "1e3",
-            "18446744073709551616",
-            "99999999TiB",
-        ] {
+        for text in
+            ["", "KiB", "1,5GB", "1 5GB", "-1", "1e3", "18446744073709551616", "99999999TiB"]
+        {
             assert!(parse_size(text).is_err(), "{text:?} was accepted");
         }
     }
@@ -368,32 +334,17 @@ mod tests {
             assert_eq!(parse_rate(text), Ok(50_000_000), "{text}");
         }
         assert_eq!(parse_rate("1.5MiB/s"), Ok(3 << 19));
-        assert!(
-            parse_rate("400Mb/s")
-                .expect_err("bits?")
-                .contains("400Mbit")
-        );
-        for text in [
-            "",
-            "/s",
-            "fast",
-            "-5MB/s",
-            "5MB/",
-            "5MB/0s",
-            "5MB/s/s",
-            "1,5MB/s",
-            "1000TB/ns",
-        ] {
+        assert!(parse_rate("400Mb/s").expect_err("bits?").contains("400Mbit"));
+        for text in
+            ["", "/s", "fast", "-5MB/s", "5MB/", "5MB/0s", "5MB/s/s", "1,5MB/s", "1000TB/ns"]
+        {
             assert!(parse_rate(text).is_err(), "{text:?} was accepted");
         }
         let mut random = fastrand::Rng::with_seed(1);
-        let pieces = [
-            "1", "25", " ", ".", "M", "b", "Bps", "bit", "ki", "µ", "/", "s",
-        ];
+        let pieces = ["1", "25", " ", ".", "M", "b", "Bps", "bit", "ki", "µ", "/", "s"];
         for _ in 0..10_000 {
-            let text: String = (0..random.usize(..6))
-                .filter_map(|_| random.choice(pieces))
-                .collect();
+            let text: String =
+                (0..random.usize(..6)).filter_map(|_| random.choice(pieces)).collect();
             if let (Ok(rate), Ok(size)) = (parse_rate(&text), parse_size(&text)) {
                 assert_eq!(rate, size, "{text:?}");
             }
@@ -414,17 +365,9 @@ mod tests {
         ] {
             assert_eq!(show_duration(Duration::from_nanos(nanos)), shown);
             let back = parse_duration(shown).expect("own notation").as_nanos() as u64;
-            assert!(
-                back.abs_diff(nanos) <= nanos / 100,
-                "{shown} came back as {back}ns"
-            );
+            assert!(back.abs_diff(nanos) <= nanos / 100, "{shown} came back as {back}ns");
         }
-        for (size, shown) in [
-            (0, "0B"),
-            (512, "512B"),
-            (65_536, "64KiB"),
-            (1_572_864, "1.50MiB"),
-        ] {
+        for (size, shown) in [(0, "0B"), (512, "512B"), (65_536, "64KiB"), (1_572_864, "1.50MiB")] {
             assert_eq!(show_size(size), shown);
             assert_eq!(parse_size(shown), Ok(size));
         }

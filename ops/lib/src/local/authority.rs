@@ -41,10 +41,7 @@ fn file_failure(path: &Path, error: impl Display) -> Failure {
 }
 
 fn internal(error: rcgen::Error) -> Failure {
-    Failure::new(
-        Exit::Internal,
-        format!("cannot create the certificate: {error}"),
-    )
+    Failure::new(Exit::Internal, format!("cannot create the certificate: {error}"))
 }
 
 fn params(
@@ -66,11 +63,7 @@ fn stage(path: &Path, text: &str, is_secret: bool) -> Result<PathBuf, Failure> {
     let write = || -> io::Result<()> {
         let _ = fs::remove_file(&staged);
         let mode = if is_secret { 0o600 } else { 0o644 };
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&staged)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&staged)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()
     };
@@ -91,10 +84,8 @@ impl Authority<'_> {
 
     /// Fails if the directory has a CA.
     pub fn check_is_new(&self) -> Result<(), Failure> {
-        if let Some(path) = [CA_FILE, CA_KEY_FILE]
-            .map(|it| self.0.join(it))
-            .iter()
-            .find(|it| it.exists())
+        if let Some(path) =
+            [CA_FILE, CA_KEY_FILE].map(|it| self.0.join(it)).iter().find(|it| it.exists())
         {
             return Err(file_failure(path, "a CA exists already")
                 .fix("use it with 'ringwood cert issue', or give another --dir"));
@@ -108,29 +99,18 @@ impl Authority<'_> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(self.0);
         created.map_err(|error| file_failure(self.0, error).fix("use a writable --dir"))?;
         // Distinct names keep two CAs apart while both are trusted.
-        let mut params = params(
-            &format!("Ringwood CA {:016x}", clock::random_u64()),
-            Vec::new(),
-            lifetime,
-        )?;
+        let mut params =
+            params(&format!("Ringwood CA {:016x}", clock::random_u64()), Vec::new(), lifetime)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().map_err(internal)?;
         let certificate = params.self_signed(&key).map_err(internal)?;
-        let mut staged = vec![stage(
-            &self.0.join(CA_KEY_FILE),
-            &key.serialize_pem(),
-            true,
-        )?];
+        let mut staged = vec![stage(&self.0.join(CA_KEY_FILE), &key.serialize_pem(), true)?];
         if !self.0.join(GOSSIP_KEY_FILE).exists() {
             let mut bytes = [0; 32];
             clock::fill_random(&mut bytes);
             let digits = bytes.map(|byte| format!("{byte:02x}")).concat();
-            staged.push(stage(
-                &self.0.join(GOSSIP_KEY_FILE),
-                &(digits + "\n"),
-                true,
-            )?);
+            staged.push(stage(&self.0.join(GOSSIP_KEY_FILE), &(digits + "\n"), true)?);
         }
         staged.push(stage(&self.0.join(CA_FILE), &certificate.pem(), false)?);
         staged.iter().try_for_each(|it| publish(it))
@@ -164,10 +144,7 @@ impl Authority<'_> {
         };
         let path = self.certificate(name);
         let key_path = path.with_extension("key");
-        if [CA_KEY_FILE, GOSSIP_KEY_FILE]
-            .iter()
-            .any(|it| key_path.ends_with(it))
-        {
+        if [CA_KEY_FILE, GOSSIP_KEY_FILE].iter().any(|it| key_path.ends_with(it)) {
             return Err(
                 file_failure(&key_path, "that file is the cluster's own").fix("use another name")
             );
@@ -178,12 +155,8 @@ impl Authority<'_> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if hosts.is_some() {
-            params
-                .distinguished_name
-                .push(DnType::OrganizationalUnitName, NODE_UNIT);
-            params
-                .extended_key_usages
-                .push(ExtendedKeyUsagePurpose::ServerAuth);
+            params.distinguished_name.push(DnType::OrganizationalUnitName, NODE_UNIT);
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let key = KeyPair::generate().map_err(internal)?;
         let certificate = params.signed_by(&key, &issuer).map_err(internal)?;

@@ -128,11 +128,7 @@ impl Children {
         for number in 0..options.addresses.len() {
             let plan = Plan::new(options, number)?;
             let (pid, stdout) = self.spawn(number, &plan)?;
-            self.started.push(Started {
-                pid,
-                url: None,
-                plan,
-            });
+            self.started.push(Started { pid, url: None, plan });
             starting.push(stdout);
         }
         for (number, stdout) in starting.into_iter().enumerate() {
@@ -162,8 +158,7 @@ impl Children {
         let stdout = child.stdout.take().expect("stdout is a pipe");
         let pid = child.id().expect("it was not waited for");
         let stopping = self.stopping.subscribe();
-        self.tasks
-            .spawn(async move { (number, supervise(child, stopping).await) });
+        self.tasks.spawn(async move { (number, supervise(child, stopping).await) });
         Ok((pid, stdout))
     }
 
@@ -192,25 +187,18 @@ impl Children {
     }
 
     pub fn addresses(&self) -> Vec<String> {
-        self.started
-            .iter()
-            .map(|child| child.plan.address.clone())
-            .collect()
+        self.started.iter().map(|child| child.plan.address.clone()).collect()
     }
 
     /// Reports each child that exits. Cancel safe.
     pub async fn watch(&mut self) -> ! {
         loop {
-            let Some(ended) = self.tasks.join_next().await else {
-                std::future::pending().await
-            };
+            let Some(ended) = self.tasks.join_next().await else { std::future::pending().await };
             let (number, status) = ended.expect("watching a child does not panic");
             let child = &self.started[number];
             let (name, pid, how) = (child.name(), child.pid, describe_exit(status));
             let serve = &child.plan.serve;
-            output::message(format!(
-                "warning: {name} (pid {pid}) exited: {how}\n  fix: {serve}"
-            ));
+            output::message(format!("warning: {name} (pid {pid}) exited: {how}\n  fix: {serve}"));
         }
     }
 
@@ -257,16 +245,10 @@ impl Plan {
             .addresses
             .iter()
             .enumerate()
-            .map(|(number, address)| VoterAddress {
-                name: name(number),
-                address: address.clone(),
-            })
+            .map(|(number, address)| VoterAddress { name: name(number), address: address.clone() })
             .collect();
         let home = options.homes[number].clone();
-        let args: Vec<_> = voters
-            .iter()
-            .map(|v| format!("{}={}", v.name, v.address))
-            .collect();
+        let args: Vec<_> = voters.iter().map(|v| format!("{}={}", v.name, v.address)).collect();
         if !home.is_dir() {
             let layout = Layout {
                 cluster: options.cluster.clone(),
@@ -282,10 +264,7 @@ impl Plan {
             address: options.addresses[number].clone(),
             home,
             voters: args.join(","),
-            dialled: options
-                .relays
-                .as_ref()
-                .map(|relays| dialled(relays, number, &voters)),
+            dialled: options.relays.as_ref().map(|relays| dialled(relays, number, &voters)),
             buffered_io: options.buffered_io,
             args: options.args.clone(),
             serve: String::new(),
@@ -293,15 +272,10 @@ impl Plan {
         if options.shard_count > 1 {
             let cpus = cores_for(number, voters.len(), options.shard_count);
             let cpus: Vec<String> = cpus.iter().map(usize::to_string).collect();
-            let cpus = if cpus.is_empty() {
-                "none".into()
-            } else {
-                cpus.join(",")
-            };
+            let cpus = if cpus.is_empty() { "none".into() } else { cpus.join(",") };
             plan.args.extend(["--cpus".into(), cpus]);
         }
-        plan.args
-            .extend(options.node_args.get(number).into_iter().flatten().cloned());
+        plan.args.extend(options.node_args.get(number).into_iter().flatten().cloned());
         plan.serve = plan.command_line(&voters)?;
         Ok(plan)
     }
@@ -310,10 +284,7 @@ impl Plan {
     fn command_line(&self, voters: &[VoterAddress]) -> Result<String, Failure> {
         let identity = Identity::read(&self.home).map_err(|error| refusal::of_config(&error))?;
         let is_known = |voter: &VoterAddress| {
-            identity
-                .voters
-                .iter()
-                .any(|v| v.name == voter.name && v.address == voter.address)
+            identity.voters.iter().any(|v| v.name == voter.name && v.address == voter.address)
         };
         let mut line = format!("{} serve {}", output::program(), self.home.display());
         if !voters.iter().all(is_known) {
@@ -330,12 +301,8 @@ impl Plan {
 
     /// Call on the main thread: the child is killed when the spawning thread exits.
     fn spawn(&self) -> Result<Child, Failure> {
-        let fault = |error| {
-            Failure::new(
-                Exit::Internal,
-                format!("cannot start {}: {error}", self.name),
-            )
-        };
+        let fault =
+            |error| Failure::new(Exit::Internal, format!("cannot start {}: {error}", self.name));
         let mut command = Command::new(std::env::current_exe().map_err(fault)?);
         // Such variables are meant for the user's own node.
         let names = std::env::vars_os().map(|(name, _)| name);
@@ -354,10 +321,7 @@ impl Plan {
             command.arg("--buffered-io");
         }
         command.args(&self.args);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
         // A separate process group keeps the terminal's Ctrl-C from reaching the child.
         command.process_group(0);
         command.spawn().map_err(fault)

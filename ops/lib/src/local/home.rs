@@ -36,9 +36,8 @@ impl Home {
         std::fs::create_dir_all(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
         super::scratch::keep(&path);
-        let existing = (1..)
-            .take_while(|number| path.join(format!("node-{number}")).is_dir())
-            .count();
+        let existing =
+            (1..).take_while(|number| path.join(format!("node-{number}")).is_dir()).count();
         if existing == 0 {
             // A start with `--secure` that failed leaves only its certificates.
             let entries = std::fs::read_dir(&path).map_err(io)?;
@@ -50,11 +49,7 @@ impl Home {
                 )
                 .fix("use a new or empty --dir"));
             }
-            return Ok(Self {
-                path,
-                scratch: None,
-                node_count: requested.unwrap_or(3),
-            });
+            return Ok(Self { path, scratch: None, node_count: requested.unwrap_or(3) });
         }
         if let Some(requested) = requested
             && requested != existing
@@ -65,21 +60,14 @@ impl Home {
             )
             .fix(format!("use --nodes {existing}, or another --dir")));
         }
-        Ok(Self {
-            path,
-            scratch: None,
-            node_count: existing,
-        })
+        Ok(Self { path, scratch: None, node_count: existing })
     }
 }
 
 /// Loopback addresses with consecutive ports, or with free ones if `first_port` is 0.
 pub fn addresses(first_port: u16, count: usize) -> Result<Vec<String>, Failure> {
     if first_port > 0 {
-        return Ok((first_port..)
-            .take(count)
-            .map(|port| format!("127.0.0.1:{port}"))
-            .collect());
+        return Ok((first_port..).take(count).map(|port| format!("127.0.0.1:{port}")).collect());
     }
     // Bind all before releasing any, so that the ports differ. If another process then takes one,
     // its node reports the error.
@@ -105,9 +93,6 @@ mod tests {
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 7);
-        assert_eq!(
-            super::addresses(7401, 2).expect("given"),
-            ["127.0.0.1:7401", "127.0.0.1:7402"]
-        );
+        assert_eq!(super::addresses(7401, 2).expect("given"), ["127.0.0.1:7401", "127.0.0.1:7402"]);
     }
 }

@@ -64,11 +64,7 @@ impl Scratch {
             .stderr(Stdio::null())
             .process_group(0)
             .spawn();
-        Ok(Self {
-            path,
-            _lock: lock,
-            watcher: watcher.ok(),
-        })
+        Ok(Self { path, _lock: lock, watcher: watcher.ok() })
     }
 
     pub fn path(&self) -> &Path {
@@ -100,9 +96,7 @@ fn abandoned(path: &Path) -> Option<File> {
     {
         return None;
     }
-    File::open(path.join(MARKER))
-        .ok()
-        .filter(|it| it.try_lock().is_ok())
+    File::open(path.join(MARKER)).ok().filter(|it| it.try_lock().is_ok())
 }
 
 fn delete_abandoned(base: &Path) {
@@ -116,21 +110,14 @@ fn delete_abandoned(base: &Path) {
 fn default_base() -> PathBuf {
     let usual = ["/var/tmp", "/tmp"].map(PathBuf::from).into_iter();
     let chosen = std::env::var_os("TMPDIR").map(PathBuf::from);
-    let mut candidates = chosen
-        .into_iter()
-        .chain(usual.filter(|path| path.is_dir()))
-        .chain(std::env::current_dir());
-    candidates
-        .find(|path| !is_in_memory(path))
-        .unwrap_or_else(std::env::temp_dir)
+    let mut candidates =
+        chosen.into_iter().chain(usual.filter(|path| path.is_dir())).chain(std::env::current_dir());
+    candidates.find(|path| !is_in_memory(path)).unwrap_or_else(std::env::temp_dir)
 }
 
 /// Whether a directory is on tmpfs or ramfs, where a node refuses to run.
 fn is_in_memory(path: &Path) -> bool {
     const TMPFS_AND_RAMFS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
-    rustix::fs::statfs(path).is_ok_and(|found| {
-        TMPFS_AND_RAMFS
-            .map(i128::from)
-            .contains(&found.f_type.into())
-    })
+    rustix::fs::statfs(path)
+        .is_ok_and(|found| TMPFS_AND_RAMFS.map(i128::from).contains(&found.f_type.into()))
 }

@@ -34,15 +34,11 @@ impl Secure {
             _ => authority.issue(subject, 10 * YEAR),
         };
         ensure(FIRST_ADMIN, Subject::User(FIRST_ADMIN))?;
-        let names: Vec<_> = (1..=home.node_count)
-            .map(|number| format!("node-{number}"))
-            .collect();
+        let names: Vec<_> = (1..=home.node_count).map(|number| format!("node-{number}")).collect();
         let mut nodes = Vec::new();
         for name in &names {
-            let path = ensure(
-                name,
-                Subject::Node(name, vec!["localhost".into(), "127.0.0.1".into()]),
-            )?;
+            let path =
+                ensure(name, Subject::Node(name, vec!["localhost".into(), "127.0.0.1".into()]))?;
             nodes.push((tls::load(&path, None, None)?, dir.join(GOSSIP_KEY_FILE)));
         }
         Ok(Some(Self { dir, nodes }))
@@ -50,29 +46,19 @@ impl Secure {
 
     /// The `--tls-cert` flag for the node with this zero-based index.
     pub fn serve_arg(&self, position: usize) -> String {
-        format!(
-            "--tls-cert={}/node-{}.crt",
-            self.dir.display(),
-            position + 1
-        )
+        format!("--tls-cert={}/node-{}.crt", self.dir.display(), position + 1)
     }
 
     /// The administrator's certificate and key, and the CA, quoted for a shell.
     fn admin_files(&self) -> [String; 3] {
-        [
-            &*format!("{FIRST_ADMIN}.crt"),
-            &format!("{FIRST_ADMIN}.key"),
-            CA_FILE,
-        ]
-        .map(|name| quoted(&self.dir.join(name)))
+        [&*format!("{FIRST_ADMIN}.crt"), &format!("{FIRST_ADMIN}.key"), CA_FILE]
+            .map(|name| quoted(&self.dir.join(name)))
     }
 
     /// Shell lines that make clients connect as the administrator.
     pub fn exports(&self) -> String {
         let pairs = VARIABLES.iter().zip(self.admin_files());
-        pairs
-            .map(|(name, path)| format!("  export {name}={path}\n"))
-            .collect()
+        pairs.map(|(name, path)| format!("  export {name}={path}\n")).collect()
     }
 
     /// The kcat arguments that connect as the administrator.
@@ -86,10 +72,7 @@ impl Secure {
 
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
-    if text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-    {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
         return text.into_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))

@@ -75,10 +75,7 @@ impl Damage {
 }
 
 fn pair(numbers: Option<(u64, u64)>) -> (Option<Wide>, Option<Wide>) {
-    (
-        numbers.map(|(first, _)| Wide(first)),
-        numbers.map(|(_, last)| Wide(last)),
-    )
+    (numbers.map(|(first, _)| Wide(first)), numbers.map(|(_, last)| Wide(last)))
 }
 
 fn describe_kind(kind: FaultKind) -> String {

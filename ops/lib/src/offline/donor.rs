@@ -64,11 +64,7 @@ impl Donors {
                     }));
                     let is_known = list.iter().any(|(node, _)| *node == welcome.node);
                     if !is_known {
-                        let donor = Donor {
-                            address,
-                            connection,
-                            last_number: 0,
-                        };
+                        let donor = Donor { address, connection, last_number: 0 };
                         list.push((welcome.node, donor));
                     }
                 }
@@ -110,11 +106,7 @@ impl Donors {
     /// Returns the header and state snapshot of the log's first segment, from each node that has
     /// block `last` with checksum `sum`.
     pub(crate) async fn heads(&mut self, group: GroupId, last: Index, sum: u32) -> Vec<Vec<u8>> {
-        let missing = Missing {
-            first: Index(0),
-            last,
-            sum,
-        };
+        let missing = Missing { first: Index(0), last, sum };
         let mut heads = Vec::new();
         for donor in &mut self.list {
             if let Ok((Some(BlockOutcome::Trimmed), head)) =
@@ -147,15 +139,12 @@ impl Donor {
                 fragment_size: 0,
                 fragment_sum: 0,
             };
-            let replied = self
-                .connection
-                .call(&request, |message, frame| match message {
-                    Message::BlockReply(body) => Some((
-                        BlockReply::owned(body).ok()?,
-                        frame.payload().contiguous().into_owned(),
-                    )),
-                    _ => None,
-                });
+            let replied = self.connection.call(&request, |message, frame| match message {
+                Message::BlockReply(body) => {
+                    Some((BlockReply::owned(body).ok()?, frame.payload().contiguous().into_owned()))
+                }
+                _ => None,
+            });
             let (reply, payload) = replied.await.map_err(|error| error.to_string())?;
             let requested = (request.number, request.first, request.group);
             if (reply.number, reply.first, reply.group) != requested {
@@ -175,10 +164,7 @@ impl Donor {
         let mut found = BytesMut::new();
         let mut next = missing.first;
         while next <= missing.last {
-            let rest = Missing {
-                first: next,
-                ..missing
-            };
+            let rest = Missing { first: next, ..missing };
             let (outcome, payload) = self.request_blocks(group, rest).await?;
             match outcome {
                 Some(BlockOutcome::Found) => {

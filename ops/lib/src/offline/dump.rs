@@ -38,10 +38,7 @@ pub fn print(
         Some(suffix) if suffix == "table" || suffix == "map" => {
             Box::new(span_lines(&file).into_iter())
         }
-        _ if path
-            .file_name()
-            .is_some_and(|it| it.as_encoded_bytes().starts_with(b"pack-")) =>
-        {
+        _ if path.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"pack-")) => {
             Box::new(pack_lines(&file).into_iter())
         }
         _ => match live_extents(path).filter(|_| file.has_holes()) {
@@ -84,13 +81,7 @@ impl Line {
     }
 
     fn new(position: u64, kind: &'static str) -> Self {
-        Self {
-            position,
-            depth: 0,
-            kind,
-            fields: Vec::new(),
-            error: None,
-        }
+        Self { position, depth: 0, kind, fields: Vec::new(), error: None }
     }
 
     fn with(mut self, name: &'static str, value: impl Into<Value>) -> Self {
@@ -112,13 +103,8 @@ impl Line {
     }
 
     fn text(&self) -> String {
-        let mut text = format!(
-            "{:>10} {:width$}{}",
-            self.position,
-            "",
-            self.kind,
-            width = 2 * self.depth
-        );
+        let mut text =
+            format!("{:>10} {:width$}{}", self.position, "", self.kind, width = 2 * self.depth);
         for (name, value) in &self.fields {
             let name = name.replace('_', "-");
             let _ = match value {
@@ -168,11 +154,7 @@ fn lines(piece: &Piece, records: bool) -> Vec<Line> {
                 .with("cluster", format!("{:032x}", head.cluster.0)),
         ],
         What::State(Ok(state)) => {
-            let voters: Vec<_> = state
-                .voters
-                .iter()
-                .map(|id| format!("{:016x}", id.0))
-                .collect();
+            let voters: Vec<_> = state.voters.iter().map(|id| format!("{:016x}", id.0)).collect();
             vec![
                 one("state")
                     .with("voters", voters.join(","))
@@ -251,18 +233,11 @@ fn extent_lines(file: &OpenFile, extent: Range<u64>, records: bool) -> Vec<Line>
     let bytes = file.read_sectors(extent.start, size);
     let (mut lines, mut done) = (Vec::new(), 0);
     while done < size {
-        let (at, rest) = (
-            extent.start + done as u64,
-            bytes.get(done..).unwrap_or_default(),
-        );
+        let (at, rest) = (extent.start + done as u64, bytes.get(done..).unwrap_or_default());
         let block = match Block::check(rest) {
             Ok(block) => block,
             Err(error) => {
-                lines.push(
-                    Line::new(at, "unknown")
-                        .wide("size", extent.end - at)
-                        .failed(error),
-                );
+                lines.push(Line::new(at, "unknown").wide("size", extent.end - at).failed(error));
                 break;
             }
         };
@@ -310,9 +285,8 @@ fn item_line(at: u64, item: &ItemPiece) -> Line {
     let mut line = match &item.item {
         Ok(ItemSeen::Block(header)) => block_line(at, header),
         Ok(ItemSeen::HardState { group, hard, doubt }) => {
-            let mut line = Line::new(at, "hard-state")
-                .with("group", group.0)
-                .wide("term", hard.term.0);
+            let mut line =
+                Line::new(at, "hard-state").with("group", group.0).wide("term", hard.term.0);
             if let Some(vote) = hard.vote {
                 line = line.with("vote", format!("{:016x}", vote.0));
             }
@@ -322,9 +296,9 @@ fn item_line(at: u64, item: &ItemPiece) -> Line {
             line
         }
         Ok(ItemSeen::Scars(places)) => Line::new(at, "scars").with("count", places.len()),
-        Ok(ItemSeen::Summary { lsn, ends }) => Line::new(at, "summary")
-            .wide("lsn", lsn.0)
-            .with("logs", ends.len()),
+        Ok(ItemSeen::Summary { lsn, ends }) => {
+            Line::new(at, "summary").wide("lsn", lsn.0).with("logs", ends.len())
+        }
         Ok(ItemSeen::Checkpoint(checkpoint)) => Line::new(at, "checkpoint")
             .with("group", checkpoint.group.0)
             .wide("index", checkpoint.index.0)
@@ -337,9 +311,9 @@ fn item_line(at: u64, item: &ItemPiece) -> Line {
         Err((error, group)) => {
             let mut line = match (BlockHeader::read(&item.bytes), group) {
                 (Ok(header), _) => block_line(at, &header),
-                (Err(_), Some(group)) => Line::new(at, "item")
-                    .with("group", group.0)
-                    .with("size", item.bytes.len()),
+                (Err(_), Some(group)) => {
+                    Line::new(at, "item").with("group", group.0).with("size", item.bytes.len())
+                }
                 (Err(_), None) => Line::new(at, "item").with("size", item.bytes.len()),
             };
             line.error = Some(error.to_string());
@@ -407,8 +381,5 @@ fn record_lines(at: u64, depth: usize, bytes: &[u8]) -> Vec<Line> {
         line
     };
     let messages = block.appends().flat_map(|append| append.to_messages());
-    (block.header().first_offset.0..)
-        .zip(messages)
-        .map(line)
-        .collect()
+    (block.header().first_offset.0..).zip(messages).map(line).collect()
 }

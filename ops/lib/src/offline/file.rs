@@ -77,13 +77,7 @@ impl OpenFile {
         let file = File::options().read(true).custom_flags(flags).open(path)?;
         let found = file.metadata()?;
         if found.is_file() || found.is_dir() {
-            return Ok(Self {
-                file,
-                size: found.len(),
-                link: None,
-                packed: None,
-                spans: None,
-            });
+            return Ok(Self { file, size: found.len(), link: None, packed: None, spans: None });
         }
         let why = "neither a file nor a directory";
         Err(std::io::Error::new(ErrorKind::InvalidInput, why))
@@ -142,10 +136,7 @@ impl OpenFile {
         let mut bytes = vec![0; size];
         let mut done = 0;
         while done < size {
-            match self
-                .file
-                .read_at(&mut bytes[done..], position + done as u64)
-            {
+            match self.file.read_at(&mut bytes[done..], position + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -168,10 +159,7 @@ impl OpenFile {
 
     /// Like `read`, with zeros for unreadable sectors.
     pub(super) fn read_sectors(&self, position: u64, size: usize) -> Bytes {
-        let sector = |at| {
-            self.read(at, SECTOR_SIZE)
-                .unwrap_or(vec![0; SECTOR_SIZE].into())
-        };
+        let sector = |at| self.read(at, SECTOR_SIZE).unwrap_or(vec![0; SECTOR_SIZE].into());
         let sectors = (position..position + size as u64).step_by(SECTOR_SIZE);
         (self.read(position, size)).unwrap_or_else(|_| sectors.flat_map(sector).collect())
     }

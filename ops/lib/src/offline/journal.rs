@@ -25,31 +25,21 @@ pub struct Journal {
 impl Journal {
     /// Reads a directory's journal as the node's next start would. `tag` marks the node's files.
     pub fn read(directory: &Directory, tag: u32) -> Self {
-        let mut journal = Self {
-            recovered: None,
-            bad: Vec::new(),
-            notes: Vec::new(),
-        };
+        let mut journal = Self { recovered: None, bad: Vec::new(), notes: Vec::new() };
         let files = directory.journal_files();
         if files.iter().all(Option::is_none) && !directory.path.join("journal.made").exists() {
-            journal
-                .notes
-                .push("no journal: the node has never run".into());
+            journal.notes.push("no journal: the node has never run".into());
             return journal;
         }
         for (slot, file) in (0..).zip(&files) {
             match file {
                 None => {
-                    journal
-                        .bad
-                        .push(Damage::at(journal_name(slot), 0, 0, "the file is missing"))
+                    journal.bad.push(Damage::at(journal_name(slot), 0, 0, "the file is missing"))
                 }
                 Some(file) if !has_journal_size(file) => {
                     let (found, expected) = (file.size, JOURNAL_FILE_SIZE);
                     let what = format!("the file has {found} bytes, expected {expected}");
-                    journal
-                        .bad
-                        .push(Damage::at(journal_name(slot), found.min(expected), 0, what));
+                    journal.bad.push(Damage::at(journal_name(slot), found.min(expected), 0, what));
                 }
                 Some(_) => {}
             }
@@ -99,9 +89,8 @@ impl Journal {
                 if lsn < repaired_before =>
             {
                 let (file, byte) = place(lsn);
-                self.notes.push(format!(
-                    "{file} at {byte}: damaged, but superseded by a later recovery"
-                ));
+                self.notes
+                    .push(format!("{file} at {byte}: damaged, but superseded by a later recovery"));
             }
             Finding::Dropped { lsn } => {
                 let (file, byte) = place(lsn);
@@ -111,8 +100,7 @@ impl Journal {
             }
             Finding::Skipped { file } => {
                 let (file, _) = place(Ring::STANDARD.start_of(file));
-                self.notes
-                    .push(format!("{file}: partly overwritten, and no longer needed"));
+                self.notes.push(format!("{file}: partly overwritten, and no longer needed"));
             }
             Finding::Mended { lsn } => {
                 let (file, byte) = place(lsn);
@@ -133,14 +121,9 @@ impl Journal {
                 let lost = RecoveryError::Damaged { slot, position };
                 self.bad.extend(describe_error(directory, tag, &lost));
             }
-            Finding::Unreadable {
-                slot,
-                position,
-                count,
-            } => {
+            Finding::Unreadable { slot, position, count } => {
                 let what = format!("{count} sectors are unreadable, including this one");
-                self.bad
-                    .push(Damage::at(journal_name(slot), position, 0, what));
+                self.bad.push(Damage::at(journal_name(slot), position, 0, what));
             }
         }
     }
@@ -155,60 +138,29 @@ fn describe_error(directory: &Directory, tag: u32, error: &RecoveryError) -> Vec
             let pieces = file.map(|file| {
                 JournalPieces::new(Ring::STANDARD, file.size, Some(tag), file.reader())
             });
-            let piece = pieces
-                .into_iter()
-                .flatten()
-                .find(|piece| piece.position + piece.size > position);
+            let piece =
+                pieces.into_iter().flatten().find(|piece| piece.position + piece.size > position);
             match piece.map(|piece| (piece.position, piece.what)) {
                 Some((at, What::Flush(flush))) if at == position && flush.error.is_some() => {
                     damaged_items(directory, &name, position, &flush)
                 }
-                _ => vec![Damage::at(
-                    name,
-                    position,
-                    0,
-                    "a flush that was durable is missing",
-                )],
+                _ => vec![Damage::at(name, position, 0, "a flush that was durable is missing")],
             }
         }
-        RecoveryError::Unreadable {
-            slot,
-            position,
-            fault,
-        } => {
-            vec![Damage::at(
-                journal_name(slot),
-                position,
-                0,
-                describe_fault(fault),
-            )]
+        RecoveryError::Unreadable { slot, position, fault } => {
+            vec![Damage::at(journal_name(slot), position, 0, describe_fault(fault))]
         }
         RecoveryError::Short { slot, position } => {
-            vec![Damage::at(
-                journal_name(slot),
-                position,
-                0,
-                "the file is truncated",
-            )]
+            vec![Damage::at(journal_name(slot), position, 0, "the file is truncated")]
         }
         RecoveryError::Foreign { slot, .. } => {
-            vec![Damage::at(
-                journal_name(slot),
-                0,
-                JOURNAL_FILE_SIZE,
-                "another node's journal",
-            )]
+            vec![Damage::at(journal_name(slot), 0, JOURNAL_FILE_SIZE, "another node's journal")]
         }
         RecoveryError::Contradiction { group, index } => {
             let what = format!("the journal is inconsistent at block {index}");
             vec![Damage::at("journal", 0, 0, what).of(directory.log_name(group))]
         }
-        RecoveryError::Full => vec![Damage::at(
-            "journal",
-            0,
-            0,
-            "the journal is too full to open",
-        )],
+        RecoveryError::Full => vec![Damage::at("journal", 0, 0, "the journal is too full to open")],
     }
 }
 
@@ -237,12 +189,7 @@ fn damaged_items(
         bad.push(one);
     }
     if let (Some(error), true) = (&flush.error, bad.is_empty()) {
-        bad.push(Damage::at(
-            file,
-            position,
-            u64::from(flush.header.size),
-            error,
-        ));
+        bad.push(Damage::at(file, position, u64::from(flush.header.size), error));
     }
     bad
 }

@@ -28,21 +28,11 @@ pub fn check(directory: &Directory, logs: &[Log]) -> Result<(Vec<Damage>, Vec<St
     for (name, has_copy) in reader.open()?.check(&reader, &covered(logs))?.lists {
         let name = shared_path(name);
         match has_copy {
-            true => notes.push(format!(
-                "{name}: one copy is damaged; the other is sufficient"
-            )),
-            false => bad.push(Damage::at(
-                name,
-                0,
-                0,
-                "the list of spans is missing or damaged",
-            )),
+            true => notes.push(format!("{name}: one copy is damaged; the other is sufficient")),
+            false => bad.push(Damage::at(name, 0, 0, "the list of spans is missing or damaged")),
         }
     }
-    for name in PackIndex::load(&directory.path)
-        .iter()
-        .flat_map(PackIndex::damaged)
-    {
+    for name in PackIndex::load(&directory.path).iter().flat_map(PackIndex::damaged) {
         notes.push(format!("{name}: a copy of its header is damaged"));
     }
     Ok((bad, notes))
@@ -52,7 +42,5 @@ pub fn check(directory: &Directory, logs: &[Log]) -> Result<(Vec<Damage>, Vec<St
 pub fn repair(writer: &disk::Directory, logs: &[Log], is_verified: bool) -> Result<(), DiskError> {
     let (shared, covered) = (SharedReader(writer.path().into()).open()?, covered(logs));
     shared.repair(&mut writer.shared(), &covered, false)?;
-    shared
-        .repair(&mut writer.shared(), &covered, is_verified)
-        .map(drop)
+    shared.repair(&mut writer.shared(), &covered, is_verified).map(drop)
 }

@@ -70,15 +70,9 @@ impl Log {
         groups.dedup();
         // Skip deleted logs: the next start removes their remaining files.
         groups.retain(|group| {
-            !directory
-                .topology
-                .as_ref()
-                .is_some_and(|it| it.has_catalog() && it.is_deleted(*group))
+            !directory.topology.as_ref().is_some_and(|it| it.has_catalog() && it.is_deleted(*group))
         });
-        groups
-            .into_iter()
-            .map(|group| Self::read(directory, recovered, group))
-            .collect()
+        groups.into_iter().map(|group| Self::read(directory, recovered, group)).collect()
     }
 
     fn read(
@@ -97,26 +91,18 @@ impl Log {
         let checkpoint = known.as_ref().and_then(|known| known.checkpoint.as_ref());
         let mut segments: Vec<Segment> = Vec::new();
         let origin = recovered.map_or(0, |it| it.journal.first_segment(group));
-        for number in directory
-            .segments(group)?
-            .into_iter()
-            .filter(|number| *number >= origin)
-        {
+        for number in directory.segments(group)?.into_iter().filter(|number| *number >= origin) {
             let Some(file) = directory.segment(group, number) else {
                 continue;
             };
             let first = file.read(0, SEGMENT_HEADER_SIZE);
-            let header = first
-                .ok()
-                .and_then(|bytes| SegmentHeader::check(&bytes).ok());
+            let header = first.ok().and_then(|bytes| SegmentHeader::check(&bytes).ok());
             let active = checkpoint.filter(|checkpoint| checkpoint.segment == number);
             segments.push(Segment {
                 number,
                 size: file.size,
                 header,
-                end: active.map_or(End::Unknown, |checkpoint| {
-                    End::Grows(checkpoint.segment_size)
-                }),
+                end: active.map_or(End::Unknown, |checkpoint| End::Grows(checkpoint.segment_size)),
             });
         }
         for at in 1..segments.len() {
@@ -127,13 +113,7 @@ impl Log {
                 segments[at - 1].end = End::Sealed(header.previous_size);
             }
         }
-        Ok(Self {
-            group,
-            name: directory.log_name(group),
-            known,
-            segments,
-            origin,
-        })
+        Ok(Self { group, name: directory.log_name(group), known, segments, origin })
     }
 
     /// The segment numbers that the checkpoint requires. Without one: the existing segments, and
@@ -152,9 +132,8 @@ impl Log {
             }
             None => {
                 let before = |number: u32| (number > self.origin).then(|| number - 1);
-                let mut numbers: Vec<u32> = numbers
-                    .flat_map(|number| before(number).into_iter().chain([number]))
-                    .collect();
+                let mut numbers: Vec<u32> =
+                    numbers.flat_map(|number| before(number).into_iter().chain([number])).collect();
                 numbers.dedup();
                 numbers
             }
@@ -173,10 +152,7 @@ impl Log {
         let cluster = directory.identity.as_ref().map(|identity| identity.cluster);
         let cluster = cluster.expect("a tag is known only with the identity");
         let mut audit = Audit::new(cluster, tag, self.group);
-        let checkpoint = self
-            .known
-            .as_ref()
-            .and_then(|known| known.checkpoint.as_ref());
+        let checkpoint = self.known.as_ref().and_then(|known| known.checkpoint.as_ref());
         let mut notes = Vec::new();
         if self.known.is_none() && !self.segments.is_empty() {
             notes.push(format!(
@@ -187,10 +163,7 @@ impl Log {
         }
         let expected = self.expected();
         for number in expected.iter().copied() {
-            let found = self
-                .segments
-                .iter()
-                .find(|segment| segment.number == number);
+            let found = self.segments.iter().find(|segment| segment.number == number);
             let file = found.and_then(|_| directory.segment(self.group, number));
             match (found, file) {
                 (Some(segment), Some(file)) => {

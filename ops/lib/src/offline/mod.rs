@@ -96,23 +96,12 @@ impl Directory {
             Err(error) => (Err(error), Placement::SINGLE),
         };
         let path = shard_directory(shard).map_or_else(|| root.to_owned(), |name| root.join(name));
-        Self {
-            path,
-            shard,
-            placement,
-            identity,
-            topology,
-            parts: RefCell::default(),
-            _lock: None,
-        }
+        Self { path, shard, placement, identity, topology, parts: RefCell::default(), _lock: None }
     }
 
     /// The directories of all shards, given the node's.
     pub fn shards(&self) -> Vec<Self> {
-        self.placement
-            .shards()
-            .map(|shard| Self::of_shard(&self.path, shard))
-            .collect()
+        self.placement.shards().map(|shard| Self::of_shard(&self.path, shard)).collect()
     }
 
     /// The shards that have no journal although another shard has run.
@@ -129,12 +118,7 @@ impl Directory {
                 && shards.iter().any(has_run)
         };
         let bad = |shard: &Self| {
-            Damage::at(
-                shard.in_node(&journal_name(0)),
-                0,
-                0,
-                "the shard's journal is missing",
-            )
+            Damage::at(shard.in_node(&journal_name(0)), 0, 0, "the shard's journal is missing")
         };
         shards.iter().filter(is_lost).map(bad).collect()
     }
@@ -190,27 +174,18 @@ impl Directory {
 
     /// The journal files by slot; `None` for a missing one.
     pub fn journal_files(&self) -> Vec<Option<OpenFile>> {
-        (0..JOURNAL_FILE_COUNT)
-            .map(|slot| self.open_file(&journal_name(slot)))
-            .collect()
+        (0..JOURNAL_FILE_COUNT).map(|slot| self.open_file(&journal_name(slot))).collect()
     }
 
     /// The groups that have a directory, in order.
     pub fn groups(&self) -> Result<Vec<GroupId>, Failure> {
-        Ok(numbers(&self.path, "log-")?
-            .into_iter()
-            .map(GroupId)
-            .collect())
+        Ok(numbers(&self.path, "log-")?.into_iter().map(GroupId).collect())
     }
 
     /// The numbers of a group's existing segments, in order.
     pub fn segments(&self, group: GroupId) -> Result<Vec<u32>, Failure> {
         let path = self.path.join(log_name(group));
-        if path.is_dir() {
-            numbers(&path, "segment-")
-        } else {
-            Ok(Vec::new())
-        }
+        if path.is_dir() { numbers(&path, "segment-") } else { Ok(Vec::new()) }
     }
 
     /// Call it after packs or maps have changed.
@@ -242,22 +217,17 @@ impl Directory {
     /// Runs journal recovery without writing.
     pub fn recover(&self, tag: u32) -> Result<Recovered, RecoveryError> {
         let files = self.journal_files();
-        let identity = recovery::Identity {
-            ring: Ring::STANDARD,
-            node_tag: tag,
-        };
+        let identity = recovery::Identity { ring: Ring::STANDARD, node_tag: tag };
         let record = self.open_file(PERSIST_FILE);
         let record = record.and_then(|file| file.read(0, PERSIST_FILE_SIZE).ok());
         let record = PersistRecord::newest(&record.unwrap_or_default(), tag);
         let (recorded, _) = record.unwrap_or_default();
-        recovery::recover_recorded(
-            &identity,
-            &recorded,
-            &mut |slot, position, size| match &files[slot as usize] {
-                Some(file) => file.read(position, size),
-                None => Err(DiskFault { errno: enoent() }),
-            },
-        )
+        recovery::recover_recorded(&identity, &recorded, &mut |slot, position, size| match &files
+            [slot as usize]
+        {
+            Some(file) => file.read(position, size),
+            None => Err(DiskFault { errno: enoent() }),
+        })
     }
 
     /// Checks `pins` and `journal.persist`, and returns damage and notes. Both are created before
@@ -308,17 +278,8 @@ impl Directory {
         };
         match damaged_sectors(&bytes)[..] {
             [] => (None, None),
-            [sector] => (
-                None,
-                Some(format!("{name}: {}", damage::describe_torn_sector(sector))),
-            ),
-            _ => (
-                bad(
-                    bytes.len(),
-                    format!("both copies of {contents} are damaged"),
-                ),
-                None,
-            ),
+            [sector] => (None, Some(format!("{name}: {}", damage::describe_torn_sector(sector)))),
+            _ => (bad(bytes.len(), format!("both copies of {contents} are damaged")), None),
         }
     }
 
@@ -337,11 +298,7 @@ impl Directory {
     /// Damage to node.toml, the catalog file and their copies.
     pub fn identity_damage(&self) -> Vec<Damage> {
         let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
-        let read = |name| {
-            Identity::read_file(&self.path, name)
-                .err()
-                .map(|error| (name, error))
-        };
+        let read = |name| Identity::read_file(&self.path, name).err().map(|error| (name, error));
         let bad = names.into_iter().filter_map(read);
         bad.map(|(name, error)| Damage::at(name, 0, 0, error))
             .chain(damaged_catalog_files(&self.path).map(|name| {
@@ -362,10 +319,7 @@ impl Directory {
     }
 
     pub fn log_name(&self, group: GroupId) -> String {
-        let logs = self
-            .identity
-            .as_ref()
-            .map_or(&[][..], |identity| &identity.logs);
+        let logs = self.identity.as_ref().map_or(&[][..], |identity| &identity.logs);
         match logs.iter().find(|log| log.group == group) {
             Some(log) => log.name.clone(),
             None if group == CATALOG => CATALOG_NAME.into(),
@@ -396,11 +350,7 @@ impl Directory {
                 || number(name, "journal-").is_some_and(|slot| slot < JOURNAL_FILE_COUNT)
                 || (0..JOURNAL_FILE_COUNT).any(|slot| name == spare_name(slot))
                 || number(name, "log-").is_some()
-                || self
-                    .placement
-                    .shards()
-                    .filter_map(shard_directory)
-                    .any(|shard| shard == name)
+                || self.placement.shards().filter_map(shard_directory).any(|shard| shard == name)
         };
         let mut names = names(&self.path)?;
         names.retain(|name| !known(name));
@@ -455,10 +405,8 @@ fn number(name: &str, prefix: &str) -> Option<u32> {
 }
 
 fn numbers(path: &Path, prefix: &str) -> Result<Vec<u32>, Failure> {
-    let mut numbers: Vec<u32> = names(path)?
-        .iter()
-        .filter_map(|name| number(name, prefix))
-        .collect();
+    let mut numbers: Vec<u32> =
+        names(path)?.iter().filter_map(|name| number(name, prefix)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -466,10 +414,7 @@ fn numbers(path: &Path, prefix: &str) -> Result<Vec<u32>, Failure> {
 /// The identity of the node that a file belongs to. The deepest files are `shard-N/log-G/segment-S`.
 pub fn identity_near(file: &Path) -> Option<Identity> {
     let file = file.canonicalize().ok()?;
-    file.ancestors()
-        .skip(1)
-        .take(3)
-        .find_map(|dir| Identity::read(dir).ok())
+    file.ancestors().skip(1).take(3).find_map(|dir| Identity::read(dir).ok())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -499,12 +444,9 @@ impl FileKind {
     pub fn pieces(self, file: OpenFile) -> Box<dyn Iterator<Item = Piece>> {
         let size = file.size;
         match self {
-            Self::Journal => Box::new(JournalPieces::new(
-                Ring::STANDARD,
-                size,
-                None,
-                file.reader(),
-            )),
+            Self::Journal => {
+                Box::new(JournalPieces::new(Ring::STANDARD, size, None, file.reader()))
+            }
             Self::Segment => Box::new(SegmentPieces::new(size, file.reader())),
         }
     }

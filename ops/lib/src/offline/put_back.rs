@@ -51,10 +51,7 @@ fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
     for log in Log::all(shard, journal.recovered.as_ref())? {
         let numbers = log.expected().into_iter();
         for number in numbers.filter(|it| returned.contains(&(log.group, *it))) {
-            let damaged = DamagedSegment {
-                number,
-                is_state_only: false,
-            };
+            let damaged = DamagedSegment { number, is_state_only: false };
             // Without donors, nothing waits.
             let result = (repairer.repair(&log, damaged, &mut Donors::default())).now_or_never();
             let name = format!("log {}: segment {number}", log.name);

@@ -79,16 +79,8 @@ impl Repairer<'_> {
             let file = segment_file(log.group, damaged.number);
             let count = self.rewrite(log, damaged, donors).await;
             match count {
-                Ok(count) => Ok(Repaired {
-                    log: log.name.clone(),
-                    file,
-                    blocks: Wide(count),
-                }),
-                Err(why) => Err(NotRepaired {
-                    log: log.name.clone(),
-                    file,
-                    why,
-                }),
+                Ok(count) => Ok(Repaired { log: log.name.clone(), file, blocks: Wide(count) }),
+                Err(why) => Err(NotRepaired { log: log.name.clone(), file, why }),
             }
         })
     }
@@ -125,10 +117,7 @@ impl Repairer<'_> {
                     None => (rebuild, state),
                 }
             }
-            Err(why) => self
-                .rebuild_from_snapshot(log, number, end, donors)
-                .await
-                .ok_or(why)?,
+            Err(why) => self.rebuild_from_snapshot(log, number, end, donors).await.ok_or(why)?,
         };
         let count = rebuild.given_count();
         let bytes = rebuild.finish(&state).map_err(|error| error.to_string())?;
@@ -157,16 +146,9 @@ impl Repairer<'_> {
         let entries = disk::set_aside_segments(&self.directory.path, (group, number));
         let copies = (entries.iter().rev()).filter_map(|entry| {
             let path = entry.join(segment_file(group, number));
-            SegmentParts::load(entry)
-                .and_then(|it| it.open(&path, (group, number)))
-                .ok()
+            SegmentParts::load(entry).and_then(|it| it.open(&path, (group, number))).ok()
         });
-        for file in self
-            .directory
-            .segment(group, number)
-            .into_iter()
-            .chain(copies)
-        {
+        for file in self.directory.segment(group, number).into_iter().chain(copies) {
             for piece in SegmentPieces::new(file.size, file.reader()) {
                 if let What::Block(block) = &piece.what {
                     rebuild.take(block);
@@ -222,10 +204,7 @@ impl Repairer<'_> {
 
     /// Reads headers and footers. A damaged header is replaced by the copy in its footer.
     fn metadata(&self, log: &Log) -> Metadata {
-        let mut metadata = Metadata {
-            heads: BTreeMap::new(),
-            footers: BTreeMap::new(),
-        };
+        let mut metadata = Metadata { heads: BTreeMap::new(), footers: BTreeMap::new() };
         for segment in &log.segments {
             let number = segment.number;
             let is_ours = |header: &SegmentHeader| {
@@ -237,9 +216,7 @@ impl Repairer<'_> {
             let copy = footer.as_ref().and_then(|footer| footer.header);
             let header = segment.header.filter(is_ours).or(copy.filter(is_ours));
             metadata.heads.extend(header.map(|header| (number, header)));
-            metadata
-                .footers
-                .extend(footer.map(|footer| (number, footer)));
+            metadata.footers.extend(footer.map(|footer| (number, footer)));
         }
         metadata
     }
@@ -300,10 +277,7 @@ impl Repairer<'_> {
     /// The state snapshot of an empty log.
     fn initial_state(&self, group: GroupId) -> (StatePlace, Vec<u8>) {
         let voters = self.directory.founders(group);
-        let state = SegmentState {
-            voters,
-            producers: ProducerTable::default(),
-        };
+        let state = SegmentState { voters, producers: ProducerTable::default() };
         let (place, bytes) = state.encode(Index(0), Term(0));
         (place, bytes.to_vec())
     }
@@ -335,12 +309,8 @@ impl Repairer<'_> {
         };
         let audited = log.audit(self.directory, self.tag);
         let states = audited.lost_states.into_iter().filter(is_repairable);
-        let numbers: BTreeSet<u32> = audited
-            .damaged_segments
-            .iter()
-            .copied()
-            .chain(states)
-            .collect();
+        let numbers: BTreeSet<u32> =
+            audited.damaged_segments.iter().copied().chain(states).collect();
         let damaged_segments = numbers.into_iter().map(|number| DamagedSegment {
             number,
             is_state_only: !audited.damaged_segments.contains(&number),

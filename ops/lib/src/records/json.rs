@@ -48,9 +48,7 @@ impl Field {
     fn of(bytes: &Bytes) -> Self {
         match str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => Self::Binary {
-                base64: BASE64_STANDARD.encode(bytes),
-            },
+            Err(_) => Self::Binary { base64: BASE64_STANDARD.encode(bytes) },
         }
     }
 
@@ -297,9 +295,7 @@ fn message(fields: Decoded) -> Result<Message, String> {
         warn_once("a timestamp_ms looks like seconds, and is stored as a time in 1970".into());
     }
     for (name, value) in fields.headers {
-        message
-            .headers
-            .push((name.bytes()?, value.map(Field::bytes).transpose()?));
+        message.headers.push((name.bytes()?, value.map(Field::bytes).transpose()?));
     }
     Ok(message)
 }
@@ -312,9 +308,7 @@ pub(super) fn is_encoded(line: &[u8]) -> bool {
 #[cfg(test)]
 pub(super) fn decode(text: &[u8]) -> Result<Message, String> {
     let record = Objects::default().take(&mut text.into(), true);
-    record
-        .map_err(|error| format!("{error:?}"))?
-        .ok_or("empty".into())
+    record.map_err(|error| format!("{error:?}"))?.ok_or("empty".into())
 }
 
 #[cfg(test)]
@@ -326,15 +320,11 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for case in 0..2_000 {
             let most = if case % 2 == 0 { 127 } else { 255 };
-            let record: Vec<u8> = (0..random.usize(..40))
-                .map(|_| random.u8(..=most))
-                .collect();
+            let record: Vec<u8> = (0..random.usize(..40)).map(|_| random.u8(..=most)).collect();
             let mut record = Message::new(record);
             if random.bool() {
                 let field = record.value.take_if(|_| random.bool());
-                record
-                    .headers
-                    .push((field.clone().unwrap_or_default(), field.clone()));
+                record.headers.push((field.clone().unwrap_or_default(), field.clone()));
                 (record.key, record.timestamp) = (field, Some(random.i64(..)));
             }
             let line = encode(random.u64(..), &record).into_bytes();
@@ -346,19 +336,15 @@ mod tests {
 
     #[test]
     fn edited_lines_are_accepted_unless_data_would_be_lost() {
-        for line in [
-            "\u{feff}{\"text\":\"a\"}\r",
-            r#" { "offset": 7, "text": null, "base64": "YQ==" } "#,
-        ] {
+        for line in
+            ["\u{feff}{\"text\":\"a\"}\r", r#" { "offset": 7, "text": null, "base64": "YQ==" } "#]
+        {
             assert_eq!(decode(line.as_bytes()), Ok("a".into()));
         }
         for (line, cause) in [
             (&br#"{"text":"a","user":1}"#[..], "unknown field `user`"),
             (br#"{"text":"a","text":"b"}"#, "duplicate field"),
-            (
-                b"\n{\"text\":\"a\"\n{",
-                "(2, \"expected `,` or `}` on line 3",
-            ),
+            (b"\n{\"text\":\"a\"\n{", "(2, \"expected `,` or `}` on line 3"),
             (br#"{"text":"a","base64":"YQ=="}"#, "exactly one"),
             (br#"{"offset":"1"}"#, "exactly one"),
             (br#"{"base64":"!"}"#, "invalid base64"),

@@ -26,10 +26,8 @@ impl Printer {
     /// A printer for the given `--output` and `--raw`.
     pub fn new(output: Output, raw: bool) -> Result<Self, Failure> {
         if raw && output == Output::Json {
-            return Err(
-                Failure::new(Exit::Usage, "--raw cannot be used with -o json")
-                    .fix("leave out --raw; JSON keeps every byte of a record"),
-            );
+            return Err(Failure::new(Exit::Usage, "--raw cannot be used with -o json")
+                .fix("leave out --raw; JSON keeps every byte of a record"));
         }
         Ok(Self {
             out: RecordWriter::new(raw),

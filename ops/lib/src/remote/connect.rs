@@ -52,11 +52,7 @@ pub async fn require_profile_cluster(global: &Global) -> Result<(), Failure> {
     if given.nodes.iter().any(|it| endpoints.contains(&it.address)) {
         return Ok(());
     }
-    let own = open(&Global {
-        endpoints,
-        ..global.clone()
-    })
-    .await;
+    let own = open(&Global { endpoints, ..global.clone() }).await;
     let cause = match own.map(|it| it.cluster()) {
         Ok(own) if own.nodes.iter().any(|it| given.nodes.contains(it)) => return Ok(()),
         Ok(_) => "lead to different clusters",
@@ -72,11 +68,7 @@ fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
         .append_timeout(global.append_timeout())
         .request_timeout(global.timeout());
     let builder = global.cluster.iter().fold(builder, ClientBuilder::cluster);
-    Ok(global
-        .tls
-        .load()?
-        .into_iter()
-        .fold(builder, ClientBuilder::tls))
+    Ok(global.tls.load()?.into_iter().fold(builder, ClientBuilder::tls))
 }
 
 /// Connects to nodes that this process started, with a short timeout.
@@ -86,29 +78,19 @@ pub async fn open_at(endpoints: &[String]) -> Result<Client, ConnectError> {
 
 /// As `open_at`, optionally with TLS.
 pub async fn open_at_with(endpoints: &[String], tls: Option<Tls>) -> Result<Client, ConnectError> {
-    let builder = tls
-        .into_iter()
-        .fold(Client::builder().endpoints(endpoints), ClientBuilder::tls);
-    builder
-        .request_timeout(Duration::from_secs(1))
-        .connect()
-        .await
+    let builder = tls.into_iter().fold(Client::builder().endpoints(endpoints), ClientBuilder::tls);
+    builder.request_timeout(Duration::from_secs(1)).connect().await
 }
 
 /// The failure for the first node that refused this client's credentials or grants.
 fn denial<'a>(mut faults: impl Iterator<Item = (&'a String, &'a LinkFault)>) -> Option<Failure> {
     let (address, fault) = faults.find(|(_, fault)| fault.is_denied())?;
-    Some(refusal::with_exit(
-        Exit::Auth,
-        format!("{address}: {fault}"),
-    ))
+    Some(refusal::with_exit(Exit::Auth, format!("{address}: {fault}")))
 }
 
 /// Fails if a node has denied the request.
 pub fn require_authorised(reports: &[NodeReport]) -> Result<(), Failure> {
-    let faults = reports
-        .iter()
-        .filter_map(|it| Some((&it.address, it.result.as_ref().err()?)));
+    let faults = reports.iter().filter_map(|it| Some((&it.address, it.result.as_ref().err()?)));
     // A node whose own certificate is wrong only counts as unreachable.
     denial(faults.filter(|(_, fault)| matches!(fault, LinkFault::Refused { .. })))
         .map_or(Ok(()), Err)
@@ -116,9 +98,8 @@ pub fn require_authorised(reports: &[NodeReport]) -> Result<(), Failure> {
 
 /// `cause` says what was denied, and `right` which grant would allow it.
 pub fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
-    Failure::new(Exit::Auth, cause).fix(format!(
-        "this needs '{right}' on the log; 'ringwood user list' shows your grants"
-    ))
+    Failure::new(Exit::Auth, cause)
+        .fix(format!("this needs '{right}' on the log; 'ringwood user list' shows your grants"))
 }
 
 fn connect_failure(error: ConnectError) -> Failure {
@@ -144,9 +125,7 @@ fn connect_failure(error: ConnectError) -> Failure {
             "remove the wrong addresses, or name the cluster with --cluster or RINGWOOD_CLUSTER",
         ),
         ConnectError::Unreachable { ref faults }
-            if faults
-                .iter()
-                .any(|(_, fault)| matches!(fault, LinkFault::Refused { .. })) =>
+            if faults.iter().any(|(_, fault)| matches!(fault, LinkFault::Refused { .. })) =>
         {
             Failure::new(Exit::Unreachable, error).fix("try another node with --endpoints")
         }
@@ -182,11 +161,7 @@ pub fn require_logs<'a>(
             known.len()
         ),
     };
-    Err(Failure::new(
-        Exit::Refused,
-        format!("cluster {} has no log {log}", cluster.name),
-    )
-    .fix(fix))
+    Err(Failure::new(Exit::Refused, format!("cluster {} has no log {log}", cluster.name)).fix(fix))
 }
 
 /// Collects the status of all nodes.
@@ -202,9 +177,7 @@ pub async fn survey_with(client: &Client, overview: Option<&Overview>) -> Survey
     }
     let mut survey = survey(client).await;
     survey.add_settings(&client.settings());
-    overview
-        .into_iter()
-        .for_each(|overview| survey.add_catalog(overview));
+    overview.into_iter().for_each(|overview| survey.add_catalog(overview));
     survey
 }
 
@@ -216,8 +189,7 @@ pub fn time_end_offset<'a>(
     Box::pin(async {
         let started = Instant::now();
         let end = client.end_offset(log).await;
-        end.map(|_| started.elapsed())
-            .map_err(|error| fetch_failure(log, 0, error))
+        end.map(|_| started.elapsed()).map_err(|error| fetch_failure(log, 0, error))
     })
 }
 
@@ -239,34 +211,18 @@ pub fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey {
                 id: report.node?.0,
                 name: report.name,
                 address: report.address,
-                status: report
-                    .result
-                    .map(|status| *status)
-                    .map_err(|fault| fault.to_string()),
+                status: report.result.map(|status| *status).map_err(|fault| fault.to_string()),
             })
         })
         .collect();
     // A node that lost its disk shares its name with its replacement.
-    let up: HashSet<String> = answers
-        .iter()
-        .filter(|it| it.status.is_ok())
-        .map(|it| it.name.clone())
-        .collect();
-    for answer in answers
-        .iter_mut()
-        .filter(|it| it.status.is_err() && up.contains(&it.name))
-    {
+    let up: HashSet<String> =
+        answers.iter().filter(|it| it.status.is_ok()).map(|it| it.name.clone()).collect();
+    for answer in answers.iter_mut().filter(|it| it.status.is_err() && up.contains(&it.name)) {
         answer.name += " (old)";
     }
-    let logs: Vec<_> = cluster
-        .logs
-        .iter()
-        .map(|log| (log.group.0, log.name.clone()))
-        .collect();
-    let cluster = Cluster {
-        id: format!("{:032x}", cluster.id.0),
-        name: cluster.name,
-    };
+    let logs: Vec<_> = cluster.logs.iter().map(|log| (log.group.0, log.name.clone())).collect();
+    let cluster = Cluster { id: format!("{:032x}", cluster.id.0), name: cluster.name };
     let mut survey = Survey::new(cluster, &logs, &answers);
     // The replicas report where the main log starts, and compaction keeps records below that.
     for log in (survey.logs.iter_mut()).filter(|it| client.has_kept_log(&it.name)) {
@@ -276,11 +232,7 @@ pub fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey {
 }
 
 pub async fn is_any_reachable(client: &Client) -> bool {
-    client
-        .status()
-        .await
-        .iter()
-        .any(|report| report.result.is_ok())
+    client.status().await.iter().any(|report| report.result.is_ok())
 }
 
 /// Names the nodes that refuse further clients. To a request, a log that one of them leads has no leader.
@@ -321,9 +273,8 @@ pub fn fetch_failure(log: &str, from: u64, error: FetchError) -> Failure {
         FetchError::TimedOut => {
             failure(Exit::Unreachable).fix("check 'ringwood status', or use a longer --timeout")
         }
-        FetchError::Unavailable => failure(Exit::Unreachable).fix(format!(
-            "check 'ringwood status' and 'ringwood log describe {log}'"
-        )),
+        FetchError::Unavailable => failure(Exit::Unreachable)
+            .fix(format!("check 'ringwood status' and 'ringwood log describe {log}'")),
         FetchError::Denied => denied(format!("not authorised to read {log}"), "read"),
         FetchError::UnknownLog => failure(Exit::Refused).fix("'ringwood status' lists the logs"),
         FetchError::Damaged => failure(Exit::Refused)
@@ -358,11 +309,6 @@ pub async fn trim_all(client: &Client, log: &str) -> Result<(), Failure> {
 }
 
 pub(crate) fn beyond_end(log: &str, from: u64, end: u64) -> Failure {
-    Failure::new(
-        Exit::Refused,
-        format!("offset {from} is past the end of {log}, {end}"),
-    )
-    .fix(format!(
-        "use --from {end} or less, or 'ringwood tail {log}' to wait for new records"
-    ))
+    Failure::new(Exit::Refused, format!("offset {from} is past the end of {log}, {end}"))
+        .fix(format!("use --from {end} or less, or 'ringwood tail {log}' to wait for new records"))
 }

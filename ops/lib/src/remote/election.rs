@@ -38,9 +38,7 @@ impl ElectionWatch {
     ) -> LocalBoxFuture<'a, Result<Self, String>> {
         Box::pin(async move {
             let known = cluster.logs.iter().find(|known| known.name == log);
-            let group = known
-                .ok_or_else(|| format!("log {log} does not exist"))?
-                .group;
+            let group = known.ok_or_else(|| format!("log {log} does not exist"))?.group;
             // A leader rejects this offset immediately; other nodes reply `NotLeader`.
             let request = Fetch {
                 from: u64::MAX,
@@ -65,10 +63,7 @@ impl ElectionWatch {
                 pollers.push(spawn_blocking(move || drop(runtime.block_on(watch))));
                 connected.await.expect("connecting does not panic")?;
             }
-            Ok(Self {
-                pollers,
-                elected_at,
-            })
+            Ok(Self { pollers, elected_at })
         })
     }
 

@@ -123,10 +123,8 @@ pub async fn fetch(
     let (mut connection, welcome) = Connection::open(address, cluster, tls, timeout).await?;
     Ok(connection.members().await?.map(|reply| {
         let me = welcome.nodes.iter().find(|it| it.id == welcome.node);
-        let unseen = welcome
-            .nodes
-            .iter()
-            .filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
+        let unseen =
+            welcome.nodes.iter().filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
         View {
             schema: "ringwood.gossip.members/v1",
             node: me.map_or(address.into(), |it| text(&it.name)),

@@ -278,28 +278,16 @@ impl Survey {
     fn problems(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         // A joining node holds no data yet.
-        for node in self
-            .nodes
-            .iter()
-            .filter(|node| node.state != Some(MemberState::Joining))
-        {
+        for node in self.nodes.iter().filter(|node| node.state != Some(MemberState::Joining)) {
             if let Some(error) = &node.error {
                 reasons.push(format!("{} is unreachable: {error}", node.name));
             } else if let Some(reason) = fitness::lasting(&node.unfit) {
                 let name = &node.name;
                 reasons.push(format!("{name} does not count toward a majority: {reason}"));
             }
-            reasons.extend(
-                node.alarms
-                    .iter()
-                    .map(|alarm| format!("{}: {alarm}", node.name)),
-            );
+            reasons.extend(node.alarms.iter().map(|alarm| format!("{}: {alarm}", node.name)));
         }
-        let leaderless: Vec<_> = self
-            .logs
-            .iter()
-            .filter(|log| log.leader.is_none())
-            .collect();
+        let leaderless: Vec<_> = self.logs.iter().filter(|log| log.leader.is_none()).collect();
         match &leaderless[..] {
             [] => {}
             _ if leaderless.len() == self.logs.len() => reasons.push("no log has a leader".into()),
@@ -330,10 +318,7 @@ impl Survey {
         for node in self.nodes.iter().filter(|node| node.reachable) {
             for (state, count) in counts.remove(&node.name).unwrap_or_default() {
                 let logs = if count == 1 { "log" } else { "logs" };
-                reasons.push(format!(
-                    "{} is in state {state} for {count} {logs}",
-                    node.name
-                ));
+                reasons.push(format!("{} is in state {state} for {count} {logs}", node.name));
             }
         }
         reasons

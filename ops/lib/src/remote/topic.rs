@@ -28,10 +28,7 @@ impl Partitions {
     }
 
     fn known(client: &Client, topic: &str) -> Option<Self> {
-        let mut partitions = Self {
-            topic: topic.into(),
-            logs: Vec::new(),
-        };
+        let mut partitions = Self { topic: topic.into(), logs: Vec::new() };
         (!partitions.grow(client).is_empty()).then_some(partitions)
     }
 
@@ -76,9 +73,7 @@ pub fn gap_warnings(client: &Client, deleted: &[String]) -> Vec<String> {
             Some(last) => format!("{count} logs from {topic}-{first} to {topic}-{last} stay"),
             None => format!("the log {topic}-{first} stays"),
         };
-        Some(format!(
-            "{logs}, outside topic {topic}: a topic ends at its first missing partition"
-        ))
+        Some(format!("{logs}, outside topic {topic}: a topic ends at its first missing partition"))
     };
     later.into_iter().filter_map(warning).collect()
 }
@@ -94,13 +89,12 @@ pub fn unknown_topic(client: &Client, name: &str) -> Failure {
         Partitions::known(client, topic).is_some_and(|it| it.logs.len() > *index as usize)
     };
     match partition_of(name).filter(is_in_topic) {
-        Some((topic, index)) => refused(format!(
-            "{name} is not a topic, but partition {index} of topic {topic}"
-        ))
-        .fix(format!("name the topic, {topic}")),
-        None => refused(format!("{name} is a log, not a topic")).fix(format!(
-            "use 'ringwood read {name}', 'ringwood append {name}' or 'ringwood log'"
-        )),
+        Some((topic, index)) => {
+            refused(format!("{name} is not a topic, but partition {index} of topic {topic}"))
+                .fix(format!("name the topic, {topic}"))
+        }
+        None => refused(format!("{name} is a log, not a topic"))
+            .fix(format!("use 'ringwood read {name}', 'ringwood append {name}' or 'ringwood log'")),
     }
 }
 

@@ -109,11 +109,7 @@ impl<'a> Cursor<'a> {
         }
         let (mut position, start) = opened.map_err(fault)?;
         position.check_grant().await.map_err(fault)?;
-        Ok(Self {
-            client,
-            position,
-            start,
-        })
+        Ok(Self { client, position, start })
     }
 
     pub fn log(&self) -> &str {

@@ -37,21 +37,14 @@ pub fn append_failure(what: &str, error: AppendError) -> Failure {
         }
         _ => "check 'ringwood status', then repeat the command",
     };
-    let exit = if let AppendError::Unknown(_) = error {
-        Exit::Unknown
-    } else {
-        Exit::Refused
-    };
+    let exit = if let AppendError::Unknown(_) = error { Exit::Unknown } else { Exit::Refused };
     Failure::new(exit, format!("{what}: {error}")).fix(fix)
 }
 
 pub fn source_failure(error: &LineError, resume: &str) -> Failure {
     let too_long = |line, limit| {
         let limit = show_size(limit);
-        Failure::new(
-            Exit::Refused,
-            format!("line {line} exceeds the record size limit of {limit}"),
-        )
+        Failure::new(Exit::Refused, format!("line {line} exceeds the record size limit of {limit}"))
     };
     match error {
         LineError::TooLong(line) => too_long(line, LARGE_RECORD_SIZE_MAX as u64).fix(format!("split the record; {resume}")),

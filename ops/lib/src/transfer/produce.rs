@@ -52,12 +52,7 @@ pub struct Options {
     #[arg(long, short = 'Z')]
     tombstone: bool,
     /// Input format: plain lines, or the output of 'topic consume -o json'
-    #[arg(
-        long,
-        value_name = "FORMAT",
-        default_value = "lines",
-        ignore_case = true
-    )]
+    #[arg(long, value_name = "FORMAT", default_value = "lines", ignore_case = true)]
     pub input: Format,
 }
 
@@ -104,10 +99,8 @@ impl Options {
         message.value.take_if(|it| self.tombstone && it.is_empty());
         message.headers.extend_from_slice(&self.header);
         rules.admit(message, time::now()).map_err(|error| {
-            let (cause, topic) = (
-                format!("input record {number} is refused: {error}"),
-                &self.topic,
-            );
+            let (cause, topic) =
+                (format!("input record {number} is refused: {error}"), &self.topic);
             let fix = format!("{state}; 'ringwood topic describe {topic}' shows the settings");
             Failure::new(Exit::Refused, cause).fix(fix)
         })
@@ -294,10 +287,7 @@ impl Producer<'_> {
             "partitions": Value::from_iter(partitions),
         });
         let plural = if count == 1 { "" } else { "s" };
-        let mut text = format!(
-            "appended {count} record{plural} to {}\n",
-            self.options.topic
-        );
+        let mut text = format!("appended {count} record{plural} to {}\n", self.options.topic);
         if count > 0 {
             text += &output::table_text(&mut table);
         }
@@ -312,10 +302,8 @@ impl Producer<'_> {
         let (number, index, error) = self.failed?;
         let what = format!("input record {number}, for {}", self.partitions.logs[index]);
         if self.unknown > 0 {
-            let cause = format!(
-                "{what}: {error}; {} in all may or may not be stored",
-                self.unknown
-            );
+            let cause =
+                format!("{what}: {error}; {} in all may or may not be stored", self.unknown);
             return Some(Failure::new(Exit::Unknown, cause).fix(
                 "check 'ringwood status', and read the ends of the partitions before you send them again",
             ));

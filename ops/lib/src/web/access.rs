@@ -113,12 +113,5 @@ fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Resp
         }
         false => return None,
     };
-    Some(
-        (
-            StatusCode::UNAUTHORIZED,
-            [(CONNECTION, "close")],
-            cause + "\n",
-        )
-            .into_response(),
-    )
+    Some((StatusCode::UNAUTHORIZED, [(CONNECTION, "close")], cause + "\n").into_response())
 }

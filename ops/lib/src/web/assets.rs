@@ -29,15 +29,13 @@ pub(super) const SIMULATOR: Files = files!["sim.html", "sim.css", "sim.js", "boa
 
 /// Serves the page at `/`, and its other files beside it.
 pub(super) fn routes(page: Files) -> Router {
-    page.iter()
-        .chain(COMMON)
-        .fold(Router::new(), |routes, &(name, text)| {
-            let (path, kind) = match name.rsplit('.').next() {
-                Some("html") => ("", "text/html; charset=utf-8"),
-                Some("css") => (name, "text/css; charset=utf-8"),
-                Some("svg") => (name, "image/svg+xml"),
-                _ => (name, "text/javascript; charset=utf-8"),
-            };
-            routes.route(&format!("/{path}"), get(([(CONTENT_TYPE, kind)], text)))
-        })
+    page.iter().chain(COMMON).fold(Router::new(), |routes, &(name, text)| {
+        let (path, kind) = match name.rsplit('.').next() {
+            Some("html") => ("", "text/html; charset=utf-8"),
+            Some("css") => (name, "text/css; charset=utf-8"),
+            Some("svg") => (name, "image/svg+xml"),
+            _ => (name, "text/javascript; charset=utf-8"),
+        };
+        routes.route(&format!("/{path}"), get(([(CONTENT_TYPE, kind)], text)))
+    })
 }

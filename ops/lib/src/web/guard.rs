@@ -22,10 +22,7 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
     ),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::CACHE_CONTROL, "no-store"),
-    (
-        HeaderName::from_static("cross-origin-resource-policy"),
-        "same-origin",
-    ),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
 /// Adds these checks to the existing routes. `hosts` are the allowed DNS names.
@@ -37,9 +34,7 @@ async fn check(State(hosts): State<Arc<[String]>>, request: Request, next: Next)
     let headers = request.headers();
     // Browsers always send a host.
     let host = text(headers, "host").unwrap_or("localhost");
-    let name = host
-        .parse::<Authority>()
-        .map_or(host.to_owned(), |it| it.host().to_owned());
+    let name = host.parse::<Authority>().map_or(host.to_owned(), |it| it.host().to_owned());
     // With TLS, the browser has checked the name against the certificate.
     let is_tls = matches!(request.extensions().get(), Some(Transport::Tls(_)));
     let mut response = if !is_tls && !is_known(&name, &hosts) {
@@ -48,18 +43,12 @@ async fn check(State(hosts): State<Arc<[String]>>, request: Request, next: Next)
         );
         (StatusCode::FORBIDDEN, text).into_response()
     } else if request.uri().path().starts_with("/api/") && is_foreign(headers, host) {
-        (
-            StatusCode::FORBIDDEN,
-            "requests from other origins are refused\n",
-        )
-            .into_response()
+        (StatusCode::FORBIDDEN, "requests from other origins are refused\n").into_response()
     } else {
         next.run(request).await
     };
     for (name, value) in RESPONSE_HEADERS {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
 }
@@ -73,9 +62,7 @@ fn is_known(name: &str, hosts: &[String]) -> bool {
     let name = name.trim_end_matches('.');
     !name.contains('.')
         || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || hosts
-            .iter()
-            .any(|host| host.trim_end_matches('.').eq_ignore_ascii_case(name))
+        || hosts.iter().any(|host| host.trim_end_matches('.').eq_ignore_ascii_case(name))
 }
 
 fn is_foreign(headers: &HeaderMap, host: &str) -> bool {
@@ -94,21 +81,11 @@ mod tests {
     #[test]
     fn only_addresses_short_names_and_listed_names_are_known() {
         let hosts = ["n1.example.com".to_owned()];
-        for name in [
-            "localhost",
-            "n1",
-            "10.0.0.1",
-            "[::1]",
-            "[::ffff:10.0.0.1]",
-            "N1.example.com.",
-        ] {
+        for name in ["localhost", "n1", "10.0.0.1", "[::1]", "[::ffff:10.0.0.1]", "N1.example.com."]
+        {
             assert!(is_known(name, &hosts), "{name}");
         }
-        for name in [
-            "example.com",
-            "n1.example.com.example.net",
-            "127.0.0.1.example.net",
-        ] {
+        for name in ["example.com", "n1.example.com.example.net", "127.0.0.1.example.net"] {
             assert!(!is_known(name, &hosts), "{name}");
         }
     }

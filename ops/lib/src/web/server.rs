@@ -57,9 +57,7 @@ impl Server {
         socket.set_nonblocking(true)?;
         let ((stop, stopped), (report, started)) = (oneshot::channel(), std::sync::mpsc::channel());
         let prepare = move || -> io::Result<_> {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let listener = runtime.block_on(async { TcpListener::from_std(socket) })?;
             Ok((runtime, listener))
         };
@@ -76,16 +74,11 @@ impl Server {
                 runtime.shutdown_background();
             }
         };
-        let thread = std::thread::Builder::new()
-            .name(THREAD_NAME.into())
-            .spawn(run)?;
+        let thread = std::thread::Builder::new().name(THREAD_NAME.into()).spawn(run)?;
         if let Ok(error) = started.recv() {
             return Err(error);
         }
-        Ok(Self {
-            url,
-            running: Some((stop, thread)),
-        })
+        Ok(Self { url, running: Some((stop, thread)) })
     }
 
     /// Where a browser on this machine finds the page.
@@ -128,12 +121,7 @@ async fn accept(listener: TcpListener, security: Option<Security>, routes: Route
             // Wait for the task to end, so that its descriptor is closed.
             let _ = oldest.await;
         }
-        connections.push_back(tokio::spawn(open(
-            stream,
-            from,
-            security.clone(),
-            routes.clone(),
-        )));
+        connections.push_back(tokio::spawn(open(stream, from, security.clone(), routes.clone())));
     }
 }
 

@@ -81,12 +81,7 @@ async fn submit(
 ) -> Result<Json<Reply>, (StatusCode, String)> {
     let (reply, replied) = oneshot::channel();
     let _ = jobs.send((request, reply)).await;
-    let stopped = |_| {
-        (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the simulator has stopped".to_owned(),
-        )
-    };
+    let stopped = |_| (StatusCode::SERVICE_UNAVAILABLE, "the simulator has stopped".to_owned());
     replied.await.map_err(stopped)?.map(Json)
 }
 
@@ -112,10 +107,7 @@ impl Simulator {
         // The id cannot be guessed, so that users of a shared server cannot disturb each other.
         let started = started.map(|it| (format!("{:016x}", RandomState::new().hash_one(0)), it));
         let Some((id, mut session)) = started.or(existing) else {
-            return Err((
-                StatusCode::GONE,
-                "this simulation has ended; reset it".to_owned(),
-            ));
+            return Err((StatusCode::GONE, "this simulation has ended; reset it".to_owned()));
         };
         let result = match request.command {
             Command::Nodes(_) | Command::Story(_) => Ok(()),
@@ -123,10 +115,7 @@ impl Simulator {
             Command::Step => session.step(),
             Command::Act(action) => session.act(&action),
         };
-        let reply = result.map(|()| Reply {
-            session: id.clone(),
-            view: session.view(),
-        });
+        let reply = result.map(|()| Reply { session: id.clone(), view: session.view() });
         if self.sessions.len() == SESSION_COUNT_MAX {
             self.sessions.pop_front();
         }

@@ -62,10 +62,7 @@ fn issued(given: Option<&Path>) -> Result<BTreeMap<CertificateId, Row>, Failure>
         Ok(entries) => entries.flatten().map(|it| it.path()),
         Err(_) if given.is_none() => return Ok(BTreeMap::new()),
         Err(error) => {
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("{}: {error}", dir.display()),
-            ));
+            return Err(Failure::new(Exit::Usage, format!("{}: {error}", dir.display())));
         }
     };
     // One by one, so that a torn write hides no other certificate.
@@ -78,14 +75,7 @@ fn issued(given: Option<&Path>) -> Result<BTreeMap<CertificateId, Row>, Failure>
     let files = files.filter_map(|it| Some((read(&it).ok()?, Some(it.display().to_string()))));
     let rows = recorded.chain(files).map(|((principal, it), file)| {
         let (holder, state) = (Some((principal, it.expires_at)), None);
-        (
-            it.id,
-            Row {
-                holder,
-                file,
-                state,
-            },
-        )
+        (it.id, Row { holder, file, state })
     });
     Ok(rows.collect())
 }
@@ -97,11 +87,9 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             let rows = issued(dir.as_deref())?;
             list(rows, &connect::open(global).await?, global).await
         }
-        Subcommand::Revoke {
-            certificate,
-            dir,
-            flags,
-        } => revoke(&certificate, dir.as_deref(), flags, global).await,
+        Subcommand::Revoke { certificate, dir, flags } => {
+            revoke(&certificate, dir.as_deref(), flags, global).await
+        }
     }
 }
 
@@ -116,10 +104,8 @@ async fn list(
             && let Some(id) = it.own.id
         {
             let row = rows.entry(id).or_default();
-            (row.holder, row.state) = (
-                Some((Principal::Node(member.name), it.own.at)),
-                Some("serving"),
-            );
+            (row.holder, row.state) =
+                (Some((Principal::Node(member.name), it.own.at)), Some("serving"));
         }
     }
     for id in catalog.policy().revoked_certificates().iter() {
@@ -130,20 +116,11 @@ async fn list(
         let end = end.map(|it| UNIX_EPOCH + Duration::from_secs(it.max(0).cast_unsigned()));
         let end = end.map(|it| humantime::format_rfc3339_seconds(it).to_string());
         let state = it.state.unwrap_or("issued").to_owned();
-        [
-            holder.map(|it| it.to_string()),
-            end,
-            Some(id.to_string()),
-            Some(state),
-            it.file,
-        ]
+        [holder.map(|it| it.to_string()), end, Some(id.to_string()), Some(state), it.file]
     }));
     rows.sort_unstable();
     let mut table = output::table(&["HOLDER", "EXPIRES", "ID", "STATE", "FILE"]);
-    table.add_rows(
-        rows.iter()
-            .map(|row| row.each_ref().map(|it| it.as_deref().unwrap_or("-"))),
-    );
+    table.add_rows(rows.iter().map(|row| row.each_ref().map(|it| it.as_deref().unwrap_or("-"))));
     let rows = Vec::from_iter(rows.iter().map(|[holder, end, id, state, file]| {
         json!({ "id": id, "holder": holder, "expires_at": end, "state": state, "file": file })
     }));
@@ -158,23 +135,14 @@ async fn revoke(
     global: &Global,
 ) -> Result<Exit, Failure> {
     let (id, holder) = match named.to_string_lossy().trim().parse() {
-        Ok(id) => (
-            id,
-            issued(dir)?.remove(&id).and_then(|it| Some(it.holder?.0)),
-        ),
-        Err(_) => read(named)
-            .map(|(holder, it)| (it.id, Some(holder)))
-            .map_err(|cause| {
-                Failure::new(Exit::Usage, format!("{}: {cause}", named.display())).fix(
-                    "give a certificate's file, or its id of 32 digits from 'ringwood cert list'",
-                )
-            })?,
+        Ok(id) => (id, issued(dir)?.remove(&id).and_then(|it| Some(it.holder?.0))),
+        Err(_) => read(named).map(|(holder, it)| (it.id, Some(holder))).map_err(|cause| {
+            Failure::new(Exit::Usage, format!("{}: {cause}", named.display()))
+                .fix("give a certificate's file, or its id of 32 digits from 'ringwood cert list'")
+        })?,
     };
     let client = connect::open(global).await?;
-    if client
-        .tls()
-        .is_some_and(|it| it.expiries().own.id == Some(id))
-    {
+    if client.tls().is_some_and(|it| it.expiries().own.id == Some(id)) {
         return Err(Failure::new(Exit::Refused, "this command itself uses that certificate")
             .fix("run it with another administrator's certificate, or a new one from 'ringwood cert issue --force'"));
     }
@@ -187,12 +155,9 @@ async fn revoke(
             .push("no certificate in the CA's directory has this id, so check its spelling".into()),
     }
     if client.tls().is_none() {
-        plan.warnings
-            .push("this cluster accepts plaintext, which needs no certificate".into());
+        plan.warnings.push("this cluster accepts plaintext, which needs no certificate".into());
     }
     plan.warnings.push("this cannot be undone".into());
     let done = async { Ok(()) };
-    flags
-        .commit(&client, change, plan, Ask::Always, global, done)
-        .await
+    flags.commit(&client, change, plan, Ask::Always, global, done).await
 }

@@ -76,20 +76,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let grace = it.archive_grace.map(Duration::from_secs);
             let [delay, heal_after, grace] =
                 [it.replace_dead_after, it.heal_after, grace].map(|delay| {
-                    delay.map_or("off".into(), |it| {
-                        humantime::format_duration(it).to_string()
-                    })
+                    delay.map_or("off".into(), |it| humantime::format_duration(it).to_string())
                 });
-            let limit = it
-                .move_rate_limit
-                .map_or("off".into(), |it| show_size(it) + "/s");
+            let limit = it.move_rate_limit.map_or("off".into(), |it| show_size(it) + "/s");
             // A node of release 0.1.1 does not report its level.
             let level = it.level.max(it.has_catalog.into());
-            let upgrade = if level < Level::LATEST.0 {
-                "; see 'ringwood cluster upgrade'"
-            } else {
-                ""
-            };
+            let upgrade =
+                if level < Level::LATEST.0 { "; see 'ringwood cluster upgrade'" } else { "" };
             let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive, "archive_grace": grace });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
@@ -119,10 +112,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             {
                 archive = None;
             }
-            let (id, replacement) = (
-                ringwood_net::clock::random_u64(),
-                archive.take_if(|_| abandon_archive),
-            );
+            let (id, replacement) =
+                (ringwood_net::clock::random_u64(), archive.take_if(|_| abandon_archive));
             let changes = [
                 shards.map(Change::SetShards),
                 move_rate_limit.map(Change::LimitMoveRate),

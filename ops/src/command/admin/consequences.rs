@@ -40,18 +40,13 @@ pub(crate) struct Amount {
 
 impl Extent {
     pub(crate) async fn of(client: &Client, log: &LogView) -> Result<Self, FetchError> {
-        let (start, end) = (
-            client.start_offset(&log.name).await?,
-            client.end_offset(&log.name).await?,
-        );
+        let (start, end) =
+            (client.start_offset(&log.name).await?, client.end_offset(&log.name).await?);
         let part = log.archived;
         Ok(Self {
             start,
             end,
-            local: (
-                part.map_or(start, |it| it.local_start.max(start)),
-                log.size.unwrap_or(0),
-            ),
+            local: (part.map_or(start, |it| it.local_start.max(start)), log.size.unwrap_or(0)),
             archived: part.map_or((start, 0), |it| (it.end, it.bytes)),
         })
     }
@@ -110,11 +105,9 @@ fn limits(options: &LogOptions) -> [Option<u64>; 2] {
 
 /// Names the offsets that are only in the archive.
 async fn add_abandoned(client: &Client, plan: &mut Plan) {
-    let (Ok(overview), Ok(parts), Ok(sizes)) = tokio::join!(
-        client.overview(),
-        client.archived_parts(),
-        client.log_sizes()
-    ) else {
+    let (Ok(overview), Ok(parts), Ok(sizes)) =
+        tokio::join!(client.overview(), client.archived_parts(), client.log_sizes())
+    else {
         return plan
             .warnings
             .push("the logs could not be read, so the lost offsets are unknown".into());
@@ -125,19 +118,15 @@ async fn add_abandoned(client: &Client, plan: &mut Plan) {
     while let Some((log, start)) = starts.next().await {
         let name = &log.name;
         let Some(start) = start.ok().filter(|_| sizes.contains_key(name)) else {
-            (plan.warnings).push(format!(
-                "{name} could not be read, so its lost offsets are unknown"
-            ));
+            (plan.warnings)
+                .push(format!("{name} could not be read, so its lost offsets are unknown"));
             continue;
         };
         let Some(part) = parts.get(name) else {
             continue;
         };
         if start < part.local_start {
-            plan.steps.push(format!(
-                "lose offsets {start} to {} of {name}",
-                part.local_start - 1
-            ));
+            plan.steps.push(format!("lose offsets {start} to {} of {name}", part.local_start - 1));
         }
         let has_limit = log.tiering.local().is_some_and(|it| it != <_>::default());
         if has_limit && part.local_start < part.end {
@@ -180,14 +169,11 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
     };
     let [seconds, bytes] = limits.unwrap_or_default();
     let age = seconds.map(|it| humantime::format_duration(Duration::from_secs(it)));
-    plan.steps
-        .extend(age.map(|it| format!("keep each record for {it}")));
+    plan.steps.extend(age.map(|it| format!("keep each record for {it}")));
     plan.steps
         .extend(bytes.map(|it| format!("keep {} of each log, in whole segments", show_size(it))));
     if let Some(size @ ..SIZE_LIMIT_USUAL_MIN) = bytes {
-        (plan.warnings).push(format!(
-            "the size limit is only {size} bytes; is its unit missing?"
-        ));
+        (plan.warnings).push(format!("the size limit is only {size} bytes; is its unit missing?"));
     }
 
     // What a log loses and what it has, and whether the ages of its records are unknown.
@@ -196,9 +182,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
         let by_age = match seconds {
             Some(seconds) => {
                 let millis = i64::try_from(seconds.saturating_mul(1000)).unwrap_or(i64::MAX);
-                client
-                    .offset_at_time(&log.name, time::now().saturating_sub(millis).max(0))
-                    .await?
+                client.offset_at_time(&log.name, time::now().saturating_sub(millis).max(0)).await?
             }
             None => limits.map(|_| 0),
         };
@@ -211,18 +195,9 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
     let (mut lost, mut all, mut is_bound, mut unknown_count) =
         (Amount::default(), Amount::default(), false, names.len());
     let lookup = async {
-        let logs = client
-            .overview_with_sizes()
-            .await
-            .map_or(Vec::new(), |it| it.logs);
-        let logs = logs
-            .iter()
-            .filter(|it| names.contains(&it.name) && it.size.is_some());
-        let mut results = pin!(
-            stream::iter(logs)
-                .map(&examine)
-                .buffer_unordered(PARALLEL_COUNT)
-        );
+        let logs = client.overview_with_sizes().await.map_or(Vec::new(), |it| it.logs);
+        let logs = logs.iter().filter(|it| names.contains(&it.name) && it.size.is_some());
+        let mut results = pin!(stream::iter(logs).map(&examine).buffer_unordered(PARALLEL_COUNT));
         while let Some(result) = results.next().await {
             if let Ok(it) = result {
                 lost.add(it.0);
@@ -260,24 +235,12 @@ mod tests {
     #[test]
     fn records_count_wherever_they_are_stored() {
         // 10 bytes each. Offsets 100 to 799 are archived, and those from 600 on are on the disks.
-        let log = Extent {
-            start: 100,
-            end: 1100,
-            local: (600, 5000),
-            archived: (800, 7000),
-        };
-        let amount = |records, local, archived| Amount {
-            records,
-            local,
-            archived,
-        };
+        let log = Extent { start: 100, end: 1100, local: (600, 5000), archived: (800, 7000) };
+        let amount = |records, local, archived| Amount { records, local, archived };
         assert_eq!(log.below(0), Amount::default());
         assert_eq!(log.below(700), amount(600, 1000, 6000));
         assert_eq!(log.below(u64::MAX), amount(1000, 5000, 7000));
-        assert_eq!(
-            [10, 4000, u64::MAX].map(|it| log.first_within(it)),
-            [1099, 700, 100]
-        );
+        assert_eq!([10, 4000, u64::MAX].map(|it| log.first_within(it)), [1099, 700, 100]);
         assert_eq!(Extent::default().first_within(1), 0);
     }
 
@@ -285,9 +248,6 @@ mod tests {
     fn only_a_limit_that_is_set_counts() {
         let options = LogOptions::default().retain_size(Some(10));
         assert_eq!(limits(&options.retain_for(None)), [None, Some(10)]);
-        assert_eq!(
-            limits(&options.retain_for(Some(Duration::from_secs(3)))),
-            [Some(3), Some(10)]
-        );
+        assert_eq!(limits(&options.retain_for(Some(Duration::from_secs(3)))), [Some(3), Some(10)]);
     }
 }

@@ -53,12 +53,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let mut plan = client.empty_plan().await.map_err(catalog_failure)?;
     let mut state = "done";
     match args.subcommand {
-        Subcommand::Transfer {
-            log,
-            node,
-            to,
-            flags,
-        } => {
+        Subcommand::Transfer { log, node, to, flags } => {
             let node = node.or(to).expect("clap requires one");
             connect::require_log(&client, &log).await?;
             let deadline = Instant::now() + OBSTACLE_WAIT;
@@ -85,10 +80,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             if !flags.confirm(&plan, Ask::Always, global).await? {
                 return Ok(Exit::Ok);
             }
-            client
-                .transfer_leadership(&log, &node)
-                .await
-                .map_err(transfer_failure)?;
+            client.transfer_leadership(&log, &node).await.map_err(transfer_failure)?;
         }
         Subcommand::Balance(flags) => {
             plan.summary = "balance the leaders".into();
@@ -112,11 +104,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
         }
     }
-    print(
-        global,
-        &change_json(&plan, state, None),
-        &format!("{state}: {}\n", plan.summary),
-    )
+    print(global, &change_json(&plan, state, None), &format!("{state}: {}\n", plan.summary))
 }
 
 async fn survey(client: &Client) -> Survey {
@@ -145,17 +133,13 @@ fn check_target(survey: &Survey, name: &str, node: &str) -> Result<String, Failu
         .map(|it| it.node.as_str())
         .collect();
     if !voters.contains(&node) {
-        return Err(
-            Failure::new(Exit::Refused, format!("{node} is not a voter of {name}"))
-                .fix(format!("use one of {}", voters.join(", "))),
-        );
+        return Err(Failure::new(Exit::Refused, format!("{node} is not a voter of {name}"))
+            .fix(format!("use one of {}", voters.join(", "))));
     }
     if let Some(reason) = obstacle(survey, node) {
         return Err(Failure::new(Exit::Refused, reason).fix("see 'ringwood status'"));
     }
-    log.leader
-        .clone()
-        .ok_or_else(|| transfer_failure(TransferError::NoLeader))
+    log.leader.clone().ok_or_else(|| transfer_failure(TransferError::NoLeader))
 }
 
 /// The leaderships beyond a fair share, among the logs with the same shard and voters.
@@ -164,11 +148,7 @@ fn excess(survey: &Survey) -> usize {
     for log in survey.logs.iter().filter(|it| it.name != KAFKA_GROUPS_LOG) {
         let Some(leader) = &log.leader else { continue };
         let voters = log.replicas.iter().map(|it| it.node.as_str()).collect();
-        *sets
-            .entry((log.shard, voters))
-            .or_default()
-            .entry(leader)
-            .or_default() += 1;
+        *sets.entry((log.shard, voters)).or_default().entry(leader).or_default() += 1;
     }
     let excesses = sets.iter().map(|((_, voters), led)| {
         let excess = |(leader, count): (&&str, &usize)| {
@@ -191,10 +171,7 @@ fn near_voters<'a>(survey: &Survey, leader: &str, voters: &[&'a str]) -> Vec<&'a
     };
     let mut round_trips = Vec::from_iter(voters.iter().map(|it| round_trip(it)));
     round_trips.sort_unstable();
-    let to_majority = round_trips
-        .get(voters.len() / 2)
-        .copied()
-        .unwrap_or_default();
+    let to_majority = round_trips.get(voters.len() / 2).copied().unwrap_or_default();
     let is_near = |it: &&str| !fitness::is_far(round_trip(it), to_majority);
     voters.iter().copied().filter(is_near).collect()
 }

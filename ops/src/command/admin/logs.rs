@@ -132,15 +132,10 @@ impl Settings {
     fn options(&self) -> Result<LogOptions, Failure> {
         // Other systems read 0 as "no limit". Here it would delete everything.
         if self.retain_for == Some(Some(Duration::ZERO)) || self.retain_size == Some(Some(0)) {
-            return Err(
-                Failure::new(Exit::Usage, "a retention limit of 0 would keep nothing")
-                    .fix("use 'off' for no limit"),
-            );
+            return Err(Failure::new(Exit::Usage, "a retention limit of 0 would keep nothing")
+                .fix("use 'off' for no limit"));
         }
-        let options = self
-            .replicas
-            .into_iter()
-            .fold(self.compaction(), LogOptions::replicas);
+        let options = self.replicas.into_iter().fold(self.compaction(), LogOptions::replicas);
         let options =
             (self.max_record_size).map_or(options, |it| options.max_record_size(Some(it)));
         let options = self.tier.into_iter().fold(options, LogOptions::tier);
@@ -148,14 +143,8 @@ impl Settings {
             (self.local_retain_for.into_iter()).fold(options, LogOptions::retain_locally_for);
         let options =
             (self.local_retain_size.into_iter()).fold(options, LogOptions::retain_local_size);
-        let options = self
-            .retain_for
-            .into_iter()
-            .fold(options, LogOptions::retain_for);
-        Ok(self
-            .retain_size
-            .into_iter()
-            .fold(options, LogOptions::retain_size))
+        let options = self.retain_for.into_iter().fold(options, LogOptions::retain_for);
+        Ok(self.retain_size.into_iter().fold(options, LogOptions::retain_size))
     }
 }
 
@@ -170,10 +159,8 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             if it.tier != Some(true)
                 && (it.local_retain_for.is_some() || it.local_retain_size.is_some())
             {
-                return Err(
-                    Failure::new(Exit::Usage, "the local limits would have no effect")
-                        .fix("add --tier"),
-                );
+                return Err(Failure::new(Exit::Usage, "the local limits would have no effect")
+                    .fix("add --tier"));
             }
             let elected = await_leaders(&client, &it.names, global);
             it.flags
@@ -193,14 +180,8 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 return Err(Failure::new(Exit::Usage, "no setting was given")
                     .fix("add --replicas, --retain-for, --retain-size or --compact"));
             }
-            let ask = if it.replicas.is_some() {
-                Ask::Always
-            } else {
-                Ask::OnTerminal
-            };
-            it.flags
-                .run(&client, Change::AlterLogs(it.names, options), ask, global)
-                .await
+            let ask = if it.replicas.is_some() { Ask::Always } else { Ask::OnTerminal };
+            it.flags.run(&client, Change::AlterLogs(it.names, options), ask, global).await
         }
         Subcommand::Delete { names, flags } => {
             refuse_topics(&client, &names)?;
@@ -224,10 +205,8 @@ pub(super) async fn await_leaders(
     let names: HashSet<&String> = names.iter().collect();
     let remaining = async || {
         let logs = client.cluster_status().await.logs;
-        let led = logs
-            .iter()
-            .filter(|(name, log)| log.leader.is_some() && names.contains(name))
-            .count();
+        let led =
+            logs.iter().filter(|(name, log)| log.leader.is_some() && names.contains(name)).count();
         (led < names.len()).then(|| format!("{} logs have no leader yet", names.len() - led))
     };
     wait_until(global, remaining).await
@@ -279,10 +258,7 @@ pub(super) fn size_text<'a>(logs: impl IntoIterator<Item = &'a LogView> + Clone)
 }
 
 pub(super) fn archived_size<'a>(logs: impl IntoIterator<Item = &'a LogView>) -> u64 {
-    logs.into_iter()
-        .flat_map(|it| it.archived)
-        .map(|it| it.bytes)
-        .sum()
+    logs.into_iter().flat_map(|it| it.archived).map(|it| it.bytes).sum()
 }
 
 /// Null unless the log is, or was, tiered.
@@ -299,10 +275,7 @@ fn tiering_json(log: &LogView) -> Value {
 /// The lines for `describe` about compaction, tiering and a restore.
 fn storage_lines(log: &LogView) -> String {
     let tiering = log.tiering.on.map(|_| match log.tiering.local() {
-        Some(local) => format!(
-            "tiering: on, local retention {}\n",
-            Retention::from(local).text()
-        ),
+        Some(local) => format!("tiering: on, local retention {}\n", Retention::from(local).text()),
         None => "tiering: off\n".into(),
     });
     let archived = log.archived.map(|it| {
@@ -316,30 +289,19 @@ fn storage_lines(log: &LogView) -> String {
     let restoring = (log.is_restoring).then(|| {
         "restoring: clients wait until 'ringwood backup restore-log' has finished\n".into()
     });
-    [compaction_line(log), tiering, archived, restoring]
-        .into_iter()
-        .flatten()
-        .collect()
+    [compaction_line(log), tiering, archived, restoring].into_iter().flatten().collect()
 }
 
 fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
-    let members: BTreeMap<NodeId, &str> = overview
-        .members
-        .iter()
-        .map(|it| (it.id, it.name.as_str()))
-        .collect();
+    let members: BTreeMap<NodeId, &str> =
+        overview.members.iter().map(|it| (it.id, it.name.as_str())).collect();
     let names = |nodes: &[NodeId]| {
-        let mut names: Vec<&str> = nodes
-            .iter()
-            .filter_map(|id| members.get(id).copied())
-            .collect();
+        let mut names: Vec<&str> = nodes.iter().filter_map(|id| members.get(id).copied()).collect();
         names.sort_unstable();
         names
     };
-    let (mut table, mut logs) = (
-        output::table(&["LOG", "SIZE", "SHARD", "RETENTION", "REPLICAS", "NODES"]),
-        Vec::new(),
-    );
+    let (mut table, mut logs) =
+        (output::table(&["LOG", "SIZE", "SHARD", "RETENTION", "REPLICAS", "NODES"]), Vec::new());
     for log in &overview.logs {
         let (voters, learners) = (names(&log.voters), names(&log.learners));
         let retention = log.retention.map(Retention::from);
@@ -376,11 +338,7 @@ async fn open_transactions(client: &Client, log: &Log) -> Option<Vec<OpenTransac
 }
 
 fn transaction_line(open: &[OpenTransaction]) -> Option<String> {
-    let OpenTransaction {
-        producer,
-        epoch,
-        first_offset,
-    } = open.first()?;
+    let OpenTransaction { producer, epoch, first_offset } = open.first()?;
     let others = match open.len() {
         1 => String::new(),
         count => format!(" (the oldest of {count})"),
@@ -410,11 +368,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         )
         .fix("see 'ringwood log list'"));
     };
-    let open = if is_readable {
-        open_transactions(client, log).await
-    } else {
-        None
-    };
+    let open = if is_readable { open_transactions(client, log).await } else { None };
     let number = |it: Option<Wide>| it.map_or("-".into(), |it| it.0.to_string());
     let size = |it: Option<Wide>| it.map_or("unknown".into(), |it| show_size(it.0));
     let mut table = output::table(&["NODE", "ROLE", "STATE", "DURABLE", "LAG", "DISK FREE"]);
@@ -437,10 +391,8 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
         placed.map(storage_lines).unwrap_or_default(),
-        (placed.and_then(|it| it.max_record_size)).map_or_else(String::new, |it| format!(
-            "max record size: {}\n",
-            show_size(it)
-        )),
+        (placed.and_then(|it| it.max_record_size))
+            .map_or_else(String::new, |it| format!("max record size: {}\n", show_size(it))),
         placed.map_or("-".into(), replica_count),
         if is_pinned {
             "pinned: its nodes were chosen by hand, so balancing leaves it there\n"
@@ -451,9 +403,7 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         number(log.term),
         number(log.first_offset),
         number(log.end_offset),
-        open.as_deref()
-            .and_then(transaction_line)
-            .unwrap_or_default(),
+        open.as_deref().and_then(transaction_line).unwrap_or_default(),
         output::table_text(&mut table),
     );
     let mut document = json!(log);

@@ -111,17 +111,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Replace { old, new, flags } => (Change::ReplaceMember { old, new }, flags),
         Subcommand::Rebuild { names, flags } => (Change::RebuildMembers(names), flags),
         Subcommand::Balance(flags) => (Change::BalanceReplicas, flags),
-        Subcommand::SetAddress {
-            name,
-            address,
-            flags,
-        } => (
-            Change::SetAddress {
-                node: name,
-                address,
-            },
-            flags,
-        ),
+        Subcommand::SetAddress { name, address, flags } => {
+            (Change::SetAddress { node: name, address }, flags)
+        }
     };
     flags.run(&client, change, Ask::Always, global).await
 }
@@ -163,11 +155,7 @@ fn page(overview: &Overview, sizes: &BTreeMap<NodeId, Option<u64>>, all: bool) -
     let mut table = output::table(&[
         "NODE", "ADDRESS", "STATE", "GOSSIP", "RACK", "REPLICAS", "CATALOG", "SIZE", "BROKER",
     ]);
-    for member in overview
-        .members
-        .iter()
-        .filter(|it| is_short || !is_ordinary(it))
-    {
+    for member in overview.members.iter().filter(|it| is_short || !is_ordinary(it)) {
         table.add_row([
             member.name.as_str(),
             &member.address,

@@ -93,49 +93,26 @@ pub(crate) fn print(global: &Global, document: &Value, text: &str) -> Result<Exi
 pub(crate) async fn prompt(question: &str) -> String {
     let _ = write!(std::io::stderr(), "{question} ");
     let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()?.ok());
-    line.await
-        .ok()
-        .flatten()
-        .unwrap_or_default()
-        .trim()
-        .to_owned()
+    line.await.ok().flatten().unwrap_or_default().trim().to_owned()
 }
 
 fn plan_text(plan: &Plan) -> String {
     let mut text = format!("plan: {}\n", plan.summary);
-    text.extend(
-        plan.steps
-            .iter()
-            .zip(1..)
-            .map(|(step, number)| format!("  {number}. {step}\n")),
-    );
+    text.extend(plan.steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")));
     if plan.steps.is_empty() {
         text += "  nothing needs to change\n";
     }
     text += &deleted_text(&plan.log_sizes);
     text += &format!("  bytes to move: {}\n", show_size(plan.bytes));
-    let tolerances = [
-        ("", Some(plan.failures_tolerated)),
-        ("rack ", plan.rack_failures_tolerated),
-    ];
+    let tolerances = [("", Some(plan.failures_tolerated)), ("rack ", plan.rack_failures_tolerated)];
     for (kind, tolerance) in tolerances {
-        if let Some(Tolerance {
-            before,
-            during,
-            after,
-            ..
-        }) = tolerance
-        {
+        if let Some(Tolerance { before, during, after, .. }) = tolerance {
             text += &format!(
                 "  {kind}failures tolerated: {before} before, {during} during, {after} after\n"
             );
         }
     }
-    text.extend(
-        plan.warnings
-            .iter()
-            .map(|warning| format!("  warning: {warning}\n")),
-    );
+    text.extend(plan.warnings.iter().map(|warning| format!("  warning: {warning}\n")));
     text
 }
 
@@ -211,8 +188,7 @@ impl Flags {
         if self.dry_run && global.output == Output::Json {
             return print_change(global, plan, document, "").map(|_| false);
         }
-        self.confirm_text(&document, &plan_text(plan), ask, global)
-            .await
+        self.confirm_text(&document, &plan_text(plan), ask, global).await
     }
 
     /// As `confirm`, for a plan in both output formats.
@@ -224,11 +200,7 @@ impl Flags {
         global: &Global,
     ) -> Result<bool, Failure> {
         if self.dry_run {
-            print(
-                global,
-                document,
-                &format!("{text}dry run: nothing was changed\n"),
-            )?;
+            print(global, document, &format!("{text}dry run: nothing was changed\n"))?;
             return Ok(false);
         }
         match global.output {
@@ -237,10 +209,7 @@ impl Flags {
         }
         if self.prompts(ask) {
             if !["y", "yes"].contains(&prompt("Continue? [y/N]").await.to_lowercase().as_str()) {
-                return Err(Failure::new(
-                    Exit::Refused,
-                    "not confirmed; nothing was changed",
-                ));
+                return Err(Failure::new(Exit::Refused, "not confirmed; nothing was changed"));
             }
         } else if ask == Ask::Always && !self.yes {
             return Err(Failure::new(
@@ -260,8 +229,7 @@ impl Flags {
         ask: Ask,
         global: &Global,
     ) -> Result<Exit, Failure> {
-        self.run_then(client, change, ask, global, async { Ok(()) })
-            .await
+        self.run_then(client, change, ask, global, async { Ok(()) }).await
     }
 
     /// As `run`. With `--wait`, the change is complete only after `completion`.
@@ -290,8 +258,7 @@ impl Flags {
         {
             plan.warnings.push(format!("the certificate of the old {old} keeps all rights; give the new node its own, then {}", certificates::HOW_TO_REVOKE));
         }
-        self.commit(client, change, plan, ask, global, completion)
-            .await
+        self.commit(client, change, plan, ask, global, completion).await
     }
 
     /// As `run_then`, for a change that is planned already.
@@ -329,20 +296,11 @@ impl Flags {
             if !self.wait {
                 let text =
                     format!("started operation {id}; follow it with 'ringwood op watch {id}'\n");
-                return end(print(
-                    global,
-                    &change_json(&plan, "running", operation),
-                    &text,
-                )?);
+                return end(print(global, &change_json(&plan, "running", operation), &text)?);
             }
-            output::message(format!(
-                "started operation {id}; it continues if this command ends"
-            ));
+            output::message(format!("started operation {id}; it continues if this command ends"));
             if op::follow(client, id, global, |_| {}).await?.state == OperationState::Cancelled {
-                return Err(Failure::new(
-                    Exit::Refused,
-                    format!("operation {id} was cancelled"),
-                ));
+                return Err(Failure::new(Exit::Refused, format!("operation {id} was cancelled")));
             }
         }
         if self.wait {
@@ -393,8 +351,6 @@ fn parse_optional<T>(
 ) -> Result<Option<T>, String> {
     match text.trim().to_lowercase().as_str() {
         "off" | "none" | "never" | "forever" | "unlimited" => Ok(None),
-        _ => parse(text)
-            .map(Some)
-            .map_err(|error| format!("{error}; or 'off'")),
+        _ => parse(text).map(Some).map_err(|error| format!("{error}; or 'off'")),
     }
 }

@@ -56,26 +56,15 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Drain(Target { name, flags }) => {
             let handed_over = wait_until(global, async || {
                 let logs = connect::survey(&client).await.logs;
-                let count = logs
-                    .iter()
-                    .filter(|log| log.leader.as_ref() == Some(&name))
-                    .count();
+                let count = logs.iter().filter(|log| log.leader.as_ref() == Some(&name)).count();
                 (count > 0).then(|| format!("{name} still leads {count} logs"))
             });
             flags
-                .run_then(
-                    &client,
-                    Change::Drain(name.clone()),
-                    Ask::Always,
-                    global,
-                    handed_over,
-                )
+                .run_then(&client, Change::Drain(name.clone()), Ask::Always, global, handed_over)
                 .await
         }
         Subcommand::Undrain(Target { name, flags }) => {
-            flags
-                .run(&client, Change::Undrain(name), Ask::Always, global)
-                .await
+            flags.run(&client, Change::Undrain(name), Ask::Always, global).await
         }
         Subcommand::SafeToStop { mut names, rack } => {
             let mut nodes = names.clone();
@@ -113,10 +102,8 @@ async fn members_of(client: &Client, racks: &[String]) -> Result<Vec<MemberView>
     members.retain(|it| it.rack.as_ref().is_some_and(|it| racks.contains(it)));
     let is_empty = |rack: &&String| members.iter().all(|it| it.rack.as_ref() != Some(rack));
     match racks.iter().find(is_empty) {
-        Some(rack) => Err(
-            Failure::new(Exit::Refused, format!("no node is in rack {rack}"))
-                .fix("see 'ringwood member list'"),
-        ),
+        Some(rack) => Err(Failure::new(Exit::Refused, format!("no node is in rack {rack}"))
+            .fix("see 'ringwood member list'")),
         None => Ok(members),
     }
 }

@@ -76,16 +76,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let print_last = |it: &Operation| drop(print_list(global, std::slice::from_ref(it)));
             let ended = follow(&client, or_latest(id)?, global, print_last).await?;
             print_list(global, std::slice::from_ref(&ended))?;
-            Ok(if ended.state == OperationState::Done {
-                Exit::Ok
-            } else {
-                Exit::Refused
-            })
+            Ok(if ended.state == OperationState::Done { Exit::Ok } else { Exit::Refused })
         }
         Subcommand::Cancel { id, flags } => {
-            flags
-                .run(&client, Change::Cancel(or_latest(id)?), Ask::Always, global)
-                .await
+            flags.run(&client, Change::Cancel(or_latest(id)?), Ask::Always, global).await
         }
     }
 }
@@ -113,10 +107,7 @@ pub(super) async fn follow(
             Err(error @ CatalogError::Refused(_)) => return Err(catalog_failure(error)),
             Err(error) => (format!("waiting: {error}"), None),
         };
-        if global
-            .timeout
-            .is_some_and(|limit| started.elapsed() >= limit)
-        {
+        if global.timeout.is_some_and(|limit| started.elapsed() >= limit) {
             if let Some(operation) = &running {
                 on_timeout(operation);
             }
@@ -147,10 +138,7 @@ pub(crate) fn progress(it: &Operation) -> String {
     }
     // A node of release 0.1.1 reports only this.
     if it.waits.is_empty() && !it.waiting_for.is_empty() {
-        text += &format!(
-            "; waiting for {}, which is unreachable",
-            it.waiting_for.join(", ")
-        );
+        text += &format!("; waiting for {}, which is unreachable", it.waiting_for.join(", "));
     }
     text
 }
@@ -164,11 +152,7 @@ pub(super) fn print_list(global: &Global, operations: &[Operation]) -> Result<Ex
     let mut table = output::table(&["ID", "STARTED", "BY", "STATE", "CHANGE", "PROGRESS"]);
     let mut documents: Vec<Value> = Vec::new();
     for it in operations {
-        let moved = if it.logs_total > 0 {
-            progress(it)
-        } else {
-            "-".into()
-        };
+        let moved = if it.logs_total > 0 { progress(it) } else { "-".into() };
         table.add_row([
             it.id.to_string(),
             date(it.started_at),

@@ -30,12 +30,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
-    let Args {
-        log,
-        from,
-        to,
-        flags,
-    } = args;
+    let Args { log, from, to, flags } = args;
     let client = connect::open(global).await?;
     connect::require_log(&client, &log).await?;
     let overview = overview(&client).await?;
@@ -44,21 +39,13 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let id = |name: &String| {
         let mut members = overview.members.iter();
         let member = members.find(|it| it.name == *name && it.state != MemberState::Joining);
-        let unknown = || {
-            refused(
-                format!("{name} is not a member"),
-                "see 'ringwood member list'",
-            )
-        };
+        let unknown = || refused(format!("{name} is not a member"), "see 'ringwood member list'");
         member.map(|it| it.id).ok_or_else(unknown)
     };
     let (old, new) = (id(&from)?, id(&to)?);
     let view = overview.logs.iter().find(|it| it.name == log);
     let view = view.ok_or_else(|| {
-        refused(
-            format!("the cluster has no log {log}"),
-            "see 'ringwood log list'",
-        )
+        refused(format!("the cluster has no log {log}"), "see 'ringwood log list'")
     })?;
     let summary = format!("move the replica of {log} from {from} to {to}");
     let cause = match (view.voters.contains(&old), view.voters.contains(&new)) {
@@ -81,17 +68,12 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         let change = Change::MoveReplica(log, old, new);
         return flags.run(&client, change, Ask::Always, global).await;
     }
-    let nodes = view
-        .voters
-        .iter()
-        .map(|it| if *it == old { new } else { *it });
+    let nodes = view.voters.iter().map(|it| if *it == old { new } else { *it });
     let change = Change::Reassign([(log, nodes.collect())].into());
     let mut plan = client.plan(&change).await.map_err(catalog_failure)?;
     plan.summary = summary;
     let warning = "below feature level 5, this is a manual assignment, which also sets the log's wanted count and preferred leader";
     plan.warnings.push(warning.into());
     let done = async { Ok(()) };
-    flags
-        .commit(&client, change, plan, Ask::Always, global, done)
-        .await
+    flags.commit(&client, change, plan, Ask::Always, global, done).await
 }

@@ -136,9 +136,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             let mut plan = plan(&client, &change, summary).await?;
             plan.warnings.extend(gaps);
             let done = async { Ok(()) };
-            flags
-                .commit(&client, change, plan, Ask::Always, global, done)
-                .await
+            flags.commit(&client, change, plan, Ask::Always, global, done).await
         }
     }
 }
@@ -221,20 +219,14 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         plan.warnings.extend(in_sync_warning(&settings, voters));
         let logs = Vec::from_iter((0..count).map(|index| topic::log_name(name, index)));
         let elected = logs::await_leaders(client, &logs, global);
-        (args
-            .flags
-            .commit(client, change, plan, Ask::Never, global, elected))
-        .await?;
+        (args.flags.commit(client, change, plan, Ask::Never, global, elected)).await?;
     }
     Ok(Exit::Ok)
 }
 
 async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Failure> {
     let overview = overview(client).await?;
-    let (planner, topic) = (
-        Planner::new(&overview),
-        find(client, &overview, &args.topic)?,
-    );
+    let (planner, topic) = (Planner::new(&overview), find(client, &overview, &args.topic)?);
     if let Some(count) = args.partitions {
         return grow(client, &topic, count, args.flags, global).await;
     }
@@ -263,9 +255,7 @@ async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Fa
         false => Ask::Always,
     };
     let done = async { Ok(()) };
-    args.flags
-        .commit(client, change, plan, ask, global, done)
-        .await
+    args.flags.commit(client, change, plan, ask, global, done).await
 }
 
 /// Whether a partition would lose records with the settings of the first.
@@ -285,19 +275,12 @@ async fn grow(
     flags: Flags,
     global: &Global,
 ) -> Result<Exit, Failure> {
-    let (name, first, old) = (
-        topic.name,
-        topic.partitions[0],
-        topic.partitions.len() as i32,
-    );
+    let (name, first, old) = (topic.name, topic.partitions[0], topic.partitions.len() as i32);
     if count <= old {
         let cause = format!("partitions can only be added, and topic {name} has {old}");
         return Err(Failure::new(Exit::Refused, cause).fix("give the new total"));
     }
-    let voters = Replicas {
-        count: first.voters.len(),
-        has_spare: first.has_spare,
-    };
+    let voters = Replicas { count: first.voters.len(), has_spare: first.has_spare };
     let change = Planner::grow(
         name,
         old..count,
@@ -314,9 +297,7 @@ async fn grow(
     plan.warnings.push(warning.into());
     let logs = Vec::from_iter((old..count).map(|index| topic::log_name(name, index)));
     let elected = logs::await_leaders(client, &logs, global);
-    flags
-        .commit(client, change, plan, Ask::OnTerminal, global, elected)
-        .await
+    flags.commit(client, change, plan, Ask::OnTerminal, global, elected).await
 }
 
 /// The bytes of one replica of each partition, if all are known.
@@ -419,9 +400,5 @@ async fn describe(
     }
     document["schema"] = "ringwood.topic/v1".into();
     document["partitions"] = partitions.into();
-    print(
-        global,
-        &document,
-        &(text + "\n" + &output::table_text(&mut table)),
-    )
+    print(global, &document, &(text + "\n" + &output::table_text(&mut table)))
 }

@@ -144,12 +144,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let (mut change, flags, ask) = match args.subcommand {
         Subcommand::List => return list(global).await,
-        Subcommand::Password {
-            user,
-            remove,
-            flags,
-            generate,
-        } if flags.dry_run => {
+        Subcommand::Password { user, remove, flags, generate } if flags.dry_run => {
             if !remove && !generate && has_input() {
                 read_password()?;
             }
@@ -162,28 +157,15 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             );
             return print_steps(global, &[step]);
         }
-        Subcommand::Password {
-            user,
-            generate,
-            remove,
-            ..
-        } => return set_password(global, &user, generate, remove).await,
-        Subcommand::Grant(it) => (
-            Change::Grant {
-                grants: it.list(),
-                user: it.user,
-            },
-            it.flags,
-            Ask::Never,
-        ),
-        Subcommand::Revoke(it) => (
-            Change::Revoke {
-                grants: it.list(),
-                user: it.user,
-            },
-            it.flags,
-            Ask::Never,
-        ),
+        Subcommand::Password { user, generate, remove, .. } => {
+            return set_password(global, &user, generate, remove).await;
+        }
+        Subcommand::Grant(it) => {
+            (Change::Grant { grants: it.list(), user: it.user }, it.flags, Ask::Never)
+        }
+        Subcommand::Revoke(it) => {
+            (Change::Revoke { grants: it.list(), user: it.user }, it.flags, Ask::Never)
+        }
         Subcommand::Delete { user, flags } => (Change::DeleteUser(user), flags, Ask::Always),
     };
     let client = connect::open(global).await?;
@@ -229,11 +211,7 @@ async fn set_password(
         ));
     }
     let change = ringwood_kafka::set_password(user, password.as_deref());
-    let accepted = connect::open(global)
-        .await?
-        .apply(&change)
-        .await
-        .map_err(catalog_failure)?;
+    let accepted = connect::open(global).await?.apply(&change).await.map_err(catalog_failure)?;
     super::warn_of_unconfirmed(&accepted.unconfirmed, true);
     if global.output == Output::Table {
         output::message(format!(
@@ -242,9 +220,7 @@ async fn set_password(
         ));
     }
     let generated = password.filter(|_| generate);
-    let text = generated
-        .as_ref()
-        .map_or_else(String::new, |it| format!("{it}\n"));
+    let text = generated.as_ref().map_or_else(String::new, |it| format!("{it}\n"));
     print(
         global,
         &json!({ "schema": "ringwood.password/v1", "user": user, "generated": generated }),
@@ -257,14 +233,10 @@ fn read_password() -> Result<String, Failure> {
         Failure::new(Exit::Usage, cause).fix("pipe one line to stdin, or use --generate")
     };
     if std::io::stdin().is_terminal() {
-        return Err(invalid(
-            "a password that is typed here would be visible".into(),
-        ));
+        return Err(invalid("a password that is typed here would be visible".into()));
     }
     let mut bytes = Vec::new();
-    let read = std::io::stdin()
-        .take(8 * PASSWORD_SIZE_MAX as u64)
-        .read_to_end(&mut bytes);
+    let read = std::io::stdin().take(8 * PASSWORD_SIZE_MAX as u64).read_to_end(&mut bytes);
     read.map_err(|error| invalid(format!("cannot read stdin: {error}")))?;
     parse_password(&bytes).map_err(invalid)
 }
@@ -272,15 +244,12 @@ fn read_password() -> Result<String, Failure> {
 /// One line. Spaces count, but a byte order mark, line endings and blank lines do not.
 fn parse_password(bytes: &[u8]) -> Result<String, String> {
     let text = ringwood_net::text::decode(bytes).map_err(|_| "the password is not UTF-8")?;
-    let lines: Vec<_> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
+    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     match &*lines.join("\n") {
         "" => Err("the password is empty".into()),
-        text if text.len() > PASSWORD_SIZE_MAX => Err(format!(
-            "the password is longer than {PASSWORD_SIZE_MAX} bytes"
-        )),
+        text if text.len() > PASSWORD_SIZE_MAX => {
+            Err(format!("the password is longer than {PASSWORD_SIZE_MAX} bytes"))
+        }
         text if text.contains(char::is_control) => {
             Err("the password has several lines, or a control character".into())
         }
@@ -294,44 +263,23 @@ async fn list(global: &Global) -> Result<Exit, Failure> {
     let (acls, quotas) = client.acls_and_quotas().await.map_err(catalog_failure)?;
     let cluster = client.cluster();
     let logs = cluster.logs.iter().map(|it| it.name.as_str());
-    let (logs, mut warnings) = (
-        BTreeSet::from_iter(logs.filter(|it| main_name(it).is_none())),
-        Vec::new(),
-    );
+    let (logs, mut warnings) =
+        (BTreeSet::from_iter(logs.filter(|it| main_name(it).is_none())), Vec::new());
     let mut table = output::table(&["USER", "PASSWORD", "GRANTS"]);
     for user in &users {
-        warnings.extend(
-            user.grants
-                .iter()
-                .filter_map(|it| it.warning(&user.name, &logs)),
-        );
+        warnings.extend(user.grants.iter().filter_map(|it| it.warning(&user.name, &logs)));
         let grants: Vec<_> = user.grants.iter().map(Grant::to_string).collect();
-        let grants = if grants.is_empty() {
-            "-".into()
-        } else {
-            grants.join(", ")
-        };
-        table.add_row([
-            user.name.as_str(),
-            if user.has_password { "yes" } else { "-" },
-            &grants,
-        ]);
+        let grants = if grants.is_empty() { "-".into() } else { grants.join(", ") };
+        table.add_row([user.name.as_str(), if user.has_password { "yes" } else { "-" }, &grants]);
     }
     let mut acl_table = output::table(&["USER", "KAFKA ACL"]);
     acl_table.add_rows(acls.iter().map(|it| [it.user.clone(), it.to_string()]));
     let mut quota_table = output::table(&["KAFKA QUOTA OF", "ON", "BYTES/S"]);
     quota_table.add_rows(quotas.iter().map(|it| {
-        [
-            it.entity.to_string(),
-            it.direction.to_string(),
-            it.bytes_per_second.to_string(),
-        ]
+        [it.entity.to_string(), it.direction.to_string(), it.bytes_per_second.to_string()]
     }));
     let mut text = output::table_text(&mut table);
-    for mut table in [acl_table, quota_table]
-        .into_iter()
-        .filter(|it| !it.is_empty())
-    {
+    for mut table in [acl_table, quota_table].into_iter().filter(|it| !it.is_empty()) {
         text = text + "\n" + &output::table_text(&mut table);
     }
     for warning in &warnings {

@@ -84,17 +84,10 @@ pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Resul
 
 pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Failure> {
     let store = Store::open(&args.location, false, timeout(global)).await?;
-    let keep = Keep {
-        count: args.keep.map_or(1, NonZeroUsize::get),
-        age: args.keep_for,
-    };
+    let keep = Keep { count: args.keep.map_or(1, NonZeroUsize::get), age: args.keep_for };
     let it = prune::prune(&store, &keep, args.flags.dry_run).await?;
     warn(&it.warnings);
-    let verb = if args.flags.dry_run {
-        "would delete"
-    } else {
-        "deleted"
-    };
+    let verb = if args.flags.dry_run { "would delete" } else { "deleted" };
     let mut text = String::from_iter(it.deleted.iter().map(|id| format!("{verb} backup {id}\n")));
     text += &format!(
         "{verb} {} objects of {}; backups kept: {}\n",
@@ -122,18 +115,9 @@ pub(super) async fn plan_backup(
     global: &Global,
 ) -> Result<Exit, Failure> {
     create::check(client, location, options.is_full, timeout(global)).await?;
-    let mut logs = client
-        .overview_with_sizes()
-        .await
-        .map_err(catalog_failure)?
-        .logs;
+    let mut logs = client.overview_with_sizes().await.map_err(catalog_failure)?.logs;
     logs.retain(|it| !options.excluded.has(&it.name));
-    let sizes = logs
-        .iter()
-        .map(|it| it.size.unwrap_or(0) + it.archived.map_or(0, |it| it.bytes));
+    let sizes = logs.iter().map(|it| it.size.unwrap_or(0) + it.archived.map_or(0, |it| it.bytes));
     let (count, size) = (logs.len(), show(sizes.sum()));
-    print_steps(
-        global,
-        &[format!("copy {count} logs to {location}: up to {size}")],
-    )
+    print_steps(global, &[format!("copy {count} logs to {location}: up to {size}")])
 }

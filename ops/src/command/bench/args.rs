@@ -135,12 +135,7 @@ pub(crate) struct Args {
     pub(super) readers: usize,
 
     /// Where readers begin: start (reread the whole log in a loop) or end (follow new records)
-    #[arg(
-        long,
-        value_name = "WHERE",
-        default_value = "end",
-        requires = "readers"
-    )]
+    #[arg(long, value_name = "WHERE", default_value = "end", requires = "readers")]
     #[arg(value_parser = parse_read_from)]
     pub(super) read_from: ReadFrom,
 
@@ -199,12 +194,7 @@ pub(crate) struct Args {
     /// Compress prepared batches: none, gzip, snappy, lz4 or zstd
     ///
     /// Readers do not decompress, so their bytes per second are compressed bytes.
-    #[arg(
-        long,
-        value_name = "CODEC",
-        default_value = "none",
-        requires = "prepared"
-    )]
+    #[arg(long, value_name = "CODEC", default_value = "none", requires = "prepared")]
     pub(super) compression: Compression,
 
     /// Repeat the run N times, 1 to 100, and report median and range
@@ -315,11 +305,7 @@ impl Args {
             drain: global.append_timeout() + GRACE,
             log_count: self.log.len(),
             producer_count: self.producers,
-            spin: if self.polls() {
-                <_>::default()
-            } else {
-                self.spin
-            },
+            spin: if self.polls() { <_>::default() } else { self.spin },
         }
     }
 }

@@ -26,11 +26,7 @@ pub(super) struct Sasl {
     user: Option<String>,
 
     /// File with the password or token for --sasl [default: the value of RINGWOOD_SASL_PASSWORD]
-    #[arg(
-        long = "sasl-password-file",
-        value_name = "FILE",
-        requires = "mechanism"
-    )]
+    #[arg(long = "sasl-password-file", value_name = "FILE", requires = "mechanism")]
     password_file: Option<PathBuf>,
 }
 
@@ -57,11 +53,7 @@ impl Sasl {
             return Err(usage("--sasl needs a password or token", fix));
         }
         let user = self.user.clone().unwrap_or_default();
-        Ok(Some(Login {
-            mechanism,
-            user,
-            password,
-        }))
+        Ok(Some(Login { mechanism, user, password }))
     }
 }
 

@@ -119,12 +119,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 
     /// Like --dir, but one per node, each on a dedicated file system
-    #[arg(
-        long,
-        value_name = "DIR,DIR,DIR",
-        value_delimiter = ',',
-        conflicts_with = "dir"
-    )]
+    #[arg(long, value_name = "DIR,DIR,DIR", value_delimiter = ',', conflicts_with = "dir")]
     disks: Vec<PathBuf>,
 
     /// Port of the first node; 0 picks free ports
@@ -137,10 +132,7 @@ impl Args {
     /// The load of each trial.
     fn plan(&self) -> Plan {
         Plan {
-            mode: Mode::Open {
-                rate_per_s: self.rate,
-                arrivals: Arrivals::Even,
-            },
+            mode: Mode::Open { rate_per_s: self.rate, arrivals: Arrivals::Even },
             payload: Payload::fixed(256).expect("a valid record size"),
             seed: 1,
             warmup: self.warmup.min(bench::DURATION_MAX),
@@ -197,10 +189,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
         ..ChildrenOptions::new("failover", scratches[0].path(), addresses)
     };
     if scratches.len() == NODE_COUNT {
-        options.homes = scratches
-            .iter()
-            .map(|one| one.path().join("node"))
-            .collect();
+        options.homes = scratches.iter().map(|one| one.path().join("node")).collect();
     }
     let disk_probe = match &scratches[..] {
         [shared] => Some(Witness::new(shared.path()).map_err(bench::floor_failure)?),
@@ -314,10 +303,7 @@ impl Cluster<'_> {
             tokio::time::sleep(delay).await;
             (watch, self.fail_leader(kind).await)
         });
-        let disk_max = watch
-            .map(Watch::end)
-            .transpose()
-            .map_err(bench::floor_failure)?;
+        let disk_max = watch.map(Watch::end).transpose().map_err(bench::floor_failure)?;
         let (measured, failed) = (measured.map_err(bench::timer_failure)?, failed?);
         // This can outlast the load: if other disks were slow too, only a long stall moves a
         // leader.
@@ -378,22 +364,14 @@ impl Cluster<'_> {
                 })?;
             }
         }
-        Ok(FailedLeader {
-            number,
-            at,
-            election,
-            timeout: Nanos::from_micros(timeout),
-            disk,
-        })
+        Ok(FailedLeader { number, at, election, timeout: Nanos::from_micros(timeout), disk })
     }
 
     /// The leader's index among the children.
     fn leader(&self, survey: &Survey) -> Option<usize> {
         let log = survey.logs.iter().find(|log| log.name == LOG)?;
         let leader = log.leader.as_deref()?;
-        self.children
-            .iter()
-            .position(|child| child.name() == leader)
+        self.children.iter().position(|child| child.name() == leader)
     }
 
     fn name(&self, number: usize) -> String {
@@ -406,11 +384,7 @@ impl Cluster<'_> {
     }
 
     fn signal(&self, number: usize, signal: Signal) -> Result<(), Failure> {
-        let child = self
-            .children
-            .iter()
-            .nth(number)
-            .expect("a valid child index");
+        let child = self.children.iter().nth(number).expect("a valid child index");
         let pid = Pid::from_raw(child.pid.cast_signed()).expect("a pid is positive");
         kill_process(pid, signal).map_err(|error| {
             let cause = format!("cannot signal {}: {error}", child.name());
@@ -434,10 +408,7 @@ impl Cluster<'_> {
 }
 
 fn unhealthy(survey: &Survey) -> Failure {
-    let cause = format!(
-        "the cluster did not become healthy: {}",
-        survey.reasons.join("; ")
-    );
+    let cause = format!("the cluster did not become healthy: {}", survey.reasons.join("; "));
     Failure::new(Exit::Unhealthy, cause).fix("see the nodes' messages above")
 }
 

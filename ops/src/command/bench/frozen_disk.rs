@@ -42,10 +42,7 @@ impl FrozenDisk {
         let mut line = String::new();
         let read = BufReader::new(helper.stdout.take().expect("a pipe")).read_line(&mut line);
         // Construct the guard first, so that the error paths also thaw.
-        let frozen = Self {
-            helper,
-            dir: dir.to_owned(),
-        };
+        let frozen = Self { helper, dir: dir.to_owned() };
         match read {
             Ok(size) if size > 0 => Ok(frozen),
             Ok(_) => Err(refused(&"fsfreeze failed; see its message above")),
@@ -72,10 +69,7 @@ pub(crate) fn require_dedicated(dirs: &[PathBuf]) -> Result<(), Failure> {
         Err(Failure::new(Exit::Refused, cause).fix(fix))
     };
     let device = |path: &Path| path.metadata().map(|metadata| metadata.dev());
-    let mut devices: Vec<u64> = SYSTEM_DIRS
-        .iter()
-        .flat_map(|dir| device(Path::new(dir)))
-        .collect();
+    let mut devices: Vec<u64> = SYSTEM_DIRS.iter().flat_map(|dir| device(Path::new(dir))).collect();
     for dir in dirs {
         let shown = dir.display();
         // Other types can report several device numbers for one file system.

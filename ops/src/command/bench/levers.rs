@@ -102,11 +102,7 @@ fn levers(requested: &[String]) -> Result<Vec<String>, Failure> {
         let cause = format!("{unused} is not in use on this machine");
         return Err(Failure::new(Exit::Refused, cause).fix("run 'ringwood doctor' to see why"));
     }
-    Ok(if requested.is_empty() {
-        names
-    } else {
-        requested.to_vec()
-    })
+    Ok(if requested.is_empty() { names } else { requested.to_vec() })
 }
 
 /// The `serve` flags that disable a lever.
@@ -124,10 +120,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let environment = Environment::look();
     let names = levers(&args.lever)?;
     let bench = Bench {
-        dirs: [
-            Scratch::make(args.dir.as_deref())?,
-            Scratch::make(args.dir.as_deref())?,
-        ],
+        dirs: [Scratch::make(args.dir.as_deref())?, Scratch::make(args.dir.as_deref())?],
         payload: Payload::fixed(256).expect("a valid record size"),
         duration: args.duration.min(bench::DURATION_MAX),
         environment,
@@ -140,10 +133,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
             output::message(format!("{lever}, {number} of {}", args.rounds));
             match bench.round(&lever, number, &mut stop).await {
                 Ok(Some(round)) => {
-                    rounds
-                        .iter_mut()
-                        .zip(round)
-                        .for_each(|(all, one)| all.push(one));
+                    rounds.iter_mut().zip(round).for_each(|(all, one)| all.push(one));
                 }
                 Ok(None) => {
                     result = Ok(Exit::Interrupted);
@@ -206,14 +196,8 @@ impl Bench {
         first.children.stop().await;
         second.children.stop().await;
         let round = |[first, second]: [Side; 2]| match is_with_first {
-            true => Round {
-                with: first,
-                without: second,
-            },
-            false => Round {
-                with: second,
-                without: first,
-            },
+            true => Round { with: first, without: second },
+            false => Round { with: second, without: first },
         };
         Ok(measured?.map(|loads| loads.map(round)))
     }
@@ -224,10 +208,7 @@ impl Bench {
             self.load(cluster, WARM_UP_IN_FLIGHT).await?;
         }
         let [one, many] = IN_FLIGHT;
-        Ok([
-            self.load_both(first, second, one).await?,
-            self.load_both(first, second, many).await?,
-        ])
+        Ok([self.load_both(first, second, one).await?, self.load_both(first, second, many).await?])
     }
 
     /// Measures in ABBA order, so that each cluster runs once after the other's disk activity.
@@ -238,10 +219,8 @@ impl Bench {
         concurrency: usize,
     ) -> Result<[Side; 2], Failure> {
         let before = self.load(first, concurrency).await?;
-        let between = [
-            self.load(second, concurrency).await?,
-            self.load(second, concurrency).await?,
-        ];
+        let between =
+            [self.load(second, concurrency).await?, self.load(second, concurrency).await?];
         let after = self.load(first, concurrency).await?;
         Ok([Side::mean([before, after]), Side::mean(between)])
     }
@@ -280,20 +259,12 @@ struct Cluster {
 impl Cluster {
     async fn start(dir: &Path, args: Vec<String>) -> Result<Self, Failure> {
         let addresses = addresses(0, 3)?;
-        let options = ChildrenOptions {
-            args,
-            ..ChildrenOptions::new("levers", dir, addresses.clone())
-        };
+        let options =
+            ChildrenOptions { args, ..ChildrenOptions::new("levers", dir, addresses.clone()) };
         let children = Children::start(&options).await?;
-        let led = timeout(
-            LEADER_TIMEOUT,
-            dev::wait_for_leaders(addresses.clone(), &[]),
-        )
-        .await;
+        let led = timeout(LEADER_TIMEOUT, dev::wait_for_leaders(addresses.clone(), &[])).await;
         let opened = match led {
-            Ok(()) => connect::open_at(&addresses)
-                .await
-                .map_err(|error| error.to_string()),
+            Ok(()) => connect::open_at(&addresses).await.map_err(|error| error.to_string()),
             Err(_) => Err("the benchmark cluster did not elect leaders in time".to_string()),
         };
         match opened {

@@ -97,9 +97,7 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
         return scratch::run(connection, &args, global, environment, listen()?).await;
     }
     let target = Target::open(connection, &args, global).await?;
-    Bench::new(target, &args, global, environment)
-        .run(&mut listen()?)
-        .await
+    Bench::new(target, &args, global, environment).run(&mut listen()?).await
 }
 
 /// A target cluster and the benchmark settings.
@@ -175,10 +173,8 @@ impl<'a> Bench<'a> {
             _ => self.print(&runs.map(Repeats::new))?,
         }
         match invalid.filter(|_| self.args.fail_if_invalid && exit.is_ok()) {
-            Some(cause) => Err(
-                Failure::new(Exit::Unhealthy, format!("a run is invalid: {cause}"))
-                    .fix("lower the rate, or give the load generator more CPU"),
-            ),
+            Some(cause) => Err(Failure::new(Exit::Unhealthy, format!("a run is invalid: {cause}"))
+                .fix("lower the rate, or give the load generator more CPU")),
             None => exit,
         }
     }
@@ -239,10 +235,9 @@ impl<'a> Bench<'a> {
     pub(super) async fn measure(&self, plan: &Plan) -> Result<Annotated<Report>, Failure> {
         // Create the file first, so that a bad path fails before the run.
         let log = match &self.args.hdr_log {
-            Some(path) => Some((
-                path,
-                File::create(path).map_err(|error| log_failure(path, &error))?,
-            )),
+            Some(path) => {
+                Some((path, File::create(path).map_err(|error| log_failure(path, &error))?))
+            }
             None => None,
         };
         let round_trip = tokio::select! {
@@ -251,9 +246,7 @@ impl<'a> Bench<'a> {
         };
         let readers = Group::Readers(self.args.readers, self.args.read_from);
         let readers = self.start(readers).await?;
-        let subscribers = self
-            .start(Group::Subscribers(self.args.subscribers))
-            .await?;
+        let subscribers = self.start(Group::Subscribers(self.args.subscribers)).await?;
         let window = Window::new(clock::now(), plan.warmup, plan.duration);
         if let Some(readers) = &readers {
             readers.count_in(window);
@@ -268,10 +261,7 @@ impl<'a> Bench<'a> {
             self.sleep(Duration::from_nanos(rest.0)).await;
             Ok(before)
         };
-        let ledgers = readers
-            .iter()
-            .chain(&subscribers)
-            .filter_map(Readers::ledger);
+        let ledgers = readers.iter().chain(&subscribers).filter_map(Readers::ledger);
         let ledgers = Vec::from_iter(ledgers);
         let batch = self.args.prepared.unwrap_or(1) as u64;
         let progress = progress::show(plan, &self.control, batch);
@@ -281,10 +271,7 @@ impl<'a> Bench<'a> {
         let hiccups = meter.end();
         let (readers, subscribers) = tokio::join!(self.finish(readers), self.finish(subscribers));
         if measured.window.duration().is_zero() {
-            return Err(Failure::new(
-                Exit::Interrupted,
-                "interrupted during the warm-up",
-            ));
+            return Err(Failure::new(Exit::Interrupted, "interrupted during the warm-up"));
         }
         if let Some((path, file)) = log {
             let intervals = &measured.tally.intervals;
@@ -316,11 +303,7 @@ impl<'a> Bench<'a> {
     }
 
     async fn finish(&self, readers: Option<Readers>) -> Option<Received> {
-        Some(
-            readers?
-                .finish(self.global.append_timeout(), &self.control)
-                .await,
-        )
+        Some(readers?.finish(self.global.append_timeout(), &self.control).await)
     }
 
     async fn sleep(&self, span: Duration) {
@@ -341,10 +324,7 @@ pub(super) fn print(output: Output, report: &(impl Serialize + Display)) -> Resu
     Ok(())
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "map_err passes the error by value"
-)]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 pub(super) fn timer_failure(error: io::Error) -> Failure {
     let cause = format!("the load generator's timer failed: {error}");
     Failure::new(Exit::Internal, cause)

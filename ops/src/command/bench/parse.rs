@@ -36,9 +36,7 @@ pub(crate) fn parse_arrivals(text: &str) -> Result<ArrivalPattern, String> {
         (_, Some(Ok(size))) if (1..=BURST_SIZE_MAX).contains(&size) => {
             Ok(ArrivalPattern::Bursts(size))
         }
-        _ => Err(format!(
-            "expected even, poisson, or bursts:N with N from 1 to {BURST_SIZE_MAX}"
-        )),
+        _ => Err(format!("expected even, poisson, or bursts:N with N from 1 to {BURST_SIZE_MAX}")),
     }
 }
 
@@ -54,10 +52,8 @@ pub(crate) fn parse_read_from(text: &str) -> Result<ReadFrom, String> {
 pub(crate) fn parse_ladder(text: &str) -> Result<Ladder, String> {
     let invalid =
         || "expected rate=FIRST..LAST:xFACTOR or :+STEP, such as rate=10k..1M:x1.5".to_string();
-    let (range, step) = text
-        .strip_prefix("rate=")
-        .and_then(|rest| rest.split_once(':'))
-        .ok_or_else(invalid)?;
+    let (range, step) =
+        text.strip_prefix("rate=").and_then(|rest| rest.split_once(':')).ok_or_else(invalid)?;
     let (first, last) = range.split_once("..").ok_or_else(invalid)?;
     let rung = match (step.strip_prefix('x'), step.strip_prefix('+')) {
         (Some(factor), _) => thousandths(factor).map(Rung::Times),
@@ -76,10 +72,7 @@ pub(crate) fn parse_objective(text: &str) -> Result<Objective, String> {
     let invalid =
         || format!("expected PERCENTILE=DURATION, such as p99=1ms; percentiles are {names}");
     let (name, limit) = text.split_once('=').ok_or_else(invalid)?;
-    let (_, share) = PERCENTILES
-        .iter()
-        .find(|(known, _)| *known == name)
-        .ok_or_else(invalid)?;
+    let (_, share) = PERCENTILES.iter().find(|(known, _)| *known == name).ok_or_else(invalid)?;
     match parse_duration(limit)? {
         Duration::ZERO => Err("the latency limit must be greater than zero".into()),
         limit => Ok(Objective {
@@ -164,10 +157,7 @@ mod tests {
     #[test]
     fn objective_needs_a_percentile_and_a_limit() {
         let objective = parse_objective("p99.9=250us").expect("an objective");
-        assert_eq!(
-            (objective.share, objective.limit),
-            (Share::P999, Nanos(250_000))
-        );
+        assert_eq!((objective.share, objective.limit), (Share::P999, Nanos(250_000)));
         for text in ["", "p99", "p98=1ms", "p99=1", "p99=0ms", "max=1ms"] {
             assert!(parse_objective(text).is_err(), "{text:?} was accepted");
         }
@@ -180,31 +170,13 @@ mod tests {
             ("64..4KiB", Payload::uniform(64, 4_096)),
             ("64..4KiB:uniform", Payload::uniform(64, 4_096)),
             ("64..4KiB:lognormal", Payload::log_normal(64, 4_096)),
-            (
-                "64=9",
-                Payload::choices(vec![Choice {
-                    size: 64,
-                    weight: 9,
-                }]),
-            ),
+            ("64=9", Payload::choices(vec![Choice { size: 64, weight: 9 }])),
         ] {
-            assert_eq!(
-                parse_payload(text),
-                same.map_err(|error| error.to_string()),
-                "{text}"
-            );
+            assert_eq!(parse_payload(text), same.map_err(|error| error.to_string()), "{text}");
         }
-        for text in [
-            "",
-            "2MiB",
-            "4..2",
-            "0..9:lognormal",
-            "1..2:pareto",
-            "1..",
-            "64=,1=1",
-            "1=0",
-            "1,2",
-        ] {
+        for text in
+            ["", "2MiB", "4..2", "0..9:lognormal", "1..2:pareto", "1..", "64=,1=1", "1=0", "1,2"]
+        {
             assert!(parse_payload(text).is_err(), "{text:?} was accepted");
         }
     }

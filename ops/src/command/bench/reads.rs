@@ -17,10 +17,7 @@ const BATCH_COUNT: usize = 100;
 /// Reads a log's end offset linearizably, one read at a time, and alternates between the two kinds.
 /// Unless the nodes run with --read-lease, both kinds ask a quorum.
 #[derive(Debug, clap::Args)]
-#[command(
-    verbatim_doc_comment,
-    after_help = "Examples:\n  ringwood bench reads --count 50000"
-)]
+#[command(verbatim_doc_comment, after_help = "Examples:\n  ringwood bench reads --count 50000")]
 pub(super) struct Args {
     /// Log to read
     #[arg(long, default_value = "log-0", value_parser = parse_log_name)]
@@ -48,10 +45,8 @@ struct Report {
 
 pub(super) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let clients = [
-        connect::open_for_read(global, false).await?,
-        connect::open_for_read(global, true).await?,
-    ];
+    let clients =
+        [connect::open_for_read(global, false).await?, connect::open_for_read(global, true).await?];
     connect::require_log(&clients[0], &args.log).await?;
     let mut samples = [Vec::new(), Vec::new()];
     while samples[0].len() < BATCH_COUNT + args.count {
@@ -70,12 +65,7 @@ pub(super) async fn run(args: &Args, global: &Global) -> Result<Exit, Failure> {
     });
     super::print(
         global.output,
-        &Report {
-            schema: "ringwood.bench.reads/v1",
-            count: args.count,
-            quorum,
-            lease,
-        },
+        &Report { schema: "ringwood.bench.reads/v1", count: args.count, quorum, lease },
     )?;
     Ok(Exit::Ok)
 }
@@ -86,10 +76,6 @@ impl fmt::Display for Report {
         {
             writeln!(f, "{name:<6}  p50 {p50_us:>8.1} us  p99 {p99_us:>8.1} us")?;
         }
-        write!(
-            f,
-            "lease / quorum at p50: {:.2}",
-            self.lease.p50_us / self.quorum.p50_us
-        )
+        write!(f, "lease / quorum at p50: {:.2}", self.lease.p50_us / self.quorum.p50_us)
     }
 }

@@ -76,14 +76,8 @@ const KAFKA: [(usize, &str); 8] = [
     (6, "--rate 50000 --readers 6"),
     (100, "--rate 5000 --payload 1KiB --subscribers 4"),
     (100, "--closed --concurrency 64000 --prepared 64"),
-    (
-        6,
-        "--closed --concurrency 15000 --prepared 250 --payload 1KiB",
-    ),
-    (
-        6,
-        "--closed --concurrency 60000 --prepared 1000 --json-records --compression zstd",
-    ),
+    (6, "--closed --concurrency 15000 --prepared 250 --payload 1KiB"),
+    (6, "--closed --concurrency 60000 --prepared 1000 --json-records --compression zstd"),
     (6, "--sweep rate=8k..8M:x4 --prepared 64"),
 ];
 
@@ -141,11 +135,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
-    let mut page = Page {
-        path: args.html.clone(),
-        findings: Findings::default(),
-        is_written: false,
-    };
+    let mut page =
+        Page { path: args.html.clone(), findings: Findings::default(), is_written: false };
     // Read the inputs first, so that a bad file fails before the run.
     for path in &args.from {
         let documents = read(path, "ringwood bench -o json")?.into_iter();
@@ -221,11 +212,7 @@ fn read_rivals(path: &Path) -> Result<Annotated<Document>, Failure> {
     let printer = "ringwood-compare -o json";
     match <[_; 1]>::try_from(read(path, printer)?) {
         Ok([rivals]) if matches!(rivals.document, Document::Comparison(_)) => Ok(rivals),
-        _ => Err(read_failure(
-            path,
-            "not a comparison with other systems",
-            printer,
-        )),
+        _ => Err(read_failure(path, "not a comparison with other systems", printer)),
     }
 }
 
@@ -247,10 +234,7 @@ async fn measure(
     let scratch = Scratch::make(dir)?;
     let addresses = addresses(0, 3)?;
     let options = ChildrenOptions::new("bench", scratch.path(), addresses.clone());
-    output::message(format!(
-        "three nodes in {}, removed afterwards",
-        scratch.path().display()
-    ));
+    output::message(format!("three nodes in {}, removed afterwards", scratch.path().display()));
     let mut children = Children::start(&options).await?;
     let global = Global {
         endpoints: addresses,
@@ -264,10 +248,7 @@ async fn measure(
             client: connect::open(&global).await?,
             global: &global,
             environment,
-            disk: scratch
-                .path()
-                .parent()
-                .expect("a scratch directory has a parent"),
+            disk: scratch.path().parent().expect("a scratch directory has a parent"),
         };
         cluster.measure_all(suite, page).await
     };

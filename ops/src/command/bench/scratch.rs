@@ -46,23 +46,14 @@ async fn are_free(client: &Client, logs: &[String], creates: bool) -> bool {
         let Some(id) = client.log_id(log) else {
             return Ok(creates);
         };
-        let (start, end) = (
-            client.start_offset(log).await?,
-            client.end_offset(log).await?,
-        );
+        let (start, end) = (client.start_offset(log).await?, client.end_offset(log).await?);
         if start == end {
             return Ok(creates || id == GroupId(1));
         }
         let last = client.fetch(log, end - 1, 1, Duration::ZERO, ReadMode::Linearizable);
-        Ok(last
-            .await?
-            .records
-            .first()
-            .is_some_and(|it| is_generated(&it.bytes)))
+        Ok(last.await?.records.first().is_some_and(|it| is_generated(&it.bytes)))
     };
-    let answers = stream::iter(logs)
-        .map(&is_free)
-        .buffer_unordered(PARALLEL_COUNT);
+    let answers = stream::iter(logs).map(&is_free).buffer_unordered(PARALLEL_COUNT);
     answers.all(async |answer| matches!(answer, Ok(true))).await
 }
 
@@ -123,11 +114,7 @@ pub(super) async fn run(
         true => "run 'ringwood log delete' on it once 'ringwood status' is healthy",
         false => "delete its topic with a Kafka client",
     };
-    Err(Failure::new(
-        Exit::Unknown,
-        format!("the scratch {names} may remain: {cause}"),
-    )
-    .fix(fix))
+    Err(Failure::new(Exit::Unknown, format!("the scratch {names} may remain: {cause}")).fix(fix))
 }
 
 async fn measure(
@@ -149,7 +136,5 @@ async fn measure(
         target = open => target?,
         _ = stop.requested() => return Ok(Exit::Interrupted),
     };
-    Bench::new(target, args, global, environment)
-        .run(stop)
-        .await
+    Bench::new(target, args, global, environment).run(stop).await
 }

@@ -62,11 +62,7 @@ impl Target {
                 let (batching, cluster) = (batching(args)?, cluster.with(partitions(&args.log)?));
                 let creates = args.logs.is_some() || args.scratch;
                 cluster.prepare(creates).await.map_err(brokers::failure)?;
-                return Ok(Self::Kafka(KafkaTarget::start(
-                    cluster,
-                    args.producers,
-                    batching,
-                )));
+                return Ok(Self::Kafka(KafkaTarget::start(cluster, args.producers, batching)));
             }
         };
         if args.logs.is_some() {
@@ -76,9 +72,7 @@ impl Target {
         while clients.len() < args.producers {
             clients.push(connect::open_for_load(global, args.polls()).await?);
         }
-        let clients = clients
-            .iter()
-            .map(|it| it.with_token(args.fence.unwrap_or(0)));
+        let clients = clients.iter().map(|it| it.with_token(args.fence.unwrap_or(0)));
         Ok(Self::native(clients.collect(), args.log.clone()))
     }
 
@@ -144,10 +138,9 @@ impl Target {
             Self::Kafka(target) => Readers::start_kafka(target.cluster(), group).await,
         };
         started.map(Some).map_err(|error| match error {
-            StartError::Thread(error) => Failure::new(
-                Exit::Internal,
-                format!("cannot start the reader thread: {error}"),
-            ),
+            StartError::Thread(error) => {
+                Failure::new(Exit::Internal, format!("cannot start the reader thread: {error}"))
+            }
             StartError::Open(failure) => failure,
         })
     }
@@ -168,11 +161,7 @@ fn batching(args: &Args) -> Result<Batching, Failure> {
     let Some(record_count) = args.prepared else {
         return Ok(Batching::UpTo(args.batch_size));
     };
-    let shape = Shape {
-        record_count,
-        is_json: args.json_records,
-        compression: args.compression,
-    };
+    let shape = Shape { record_count, is_json: args.json_records, compression: args.compression };
     let prepared = Prepared::new(shape, &args.payload, args.seed);
     prepared
         .map(Batching::Prepared)
@@ -188,10 +177,7 @@ pub(super) fn partitions(logs: &[String]) -> Result<Vec<Partition>, Failure> {
 
 /// Creates the logs that do not exist, and waits for their leaders.
 async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure> {
-    let missing: Vec<_> = logs
-        .iter()
-        .filter(|log| client.log_id(log).is_none())
-        .collect();
+    let missing: Vec<_> = logs.iter().filter(|log| client.log_id(log).is_none()).collect();
     if missing.is_empty() {
         return Ok(());
     }

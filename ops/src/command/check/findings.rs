@@ -108,10 +108,7 @@ pub(super) fn network(survey: &Survey, client_rtt: Option<Nanos>) -> Finding {
         Some(_) if slowest.is_none() && survey.nodes.len() > 1 => unmeasured("network", between),
         Some(client_rtt) => {
             let client_rtt = show_duration(Duration::from_nanos(client_rtt.0));
-            Finding::ok(
-                "network",
-                format!("{between}, client to leader: {client_rtt}"),
-            )
+            Finding::ok("network", format!("{between}, client to leader: {client_rtt}"))
         }
         None => Finding::ok("network", between).problem(
             State::Warn,
@@ -137,11 +134,7 @@ pub(super) fn processor(breakdown: Option<&Breakdown>) -> Finding {
     );
     match leader.mean_us.max(follower.mean_us) > TURN_SLOW_US {
         false => found,
-        true => found.problem(
-            State::Warn,
-            "the nodes are short of CPU",
-            advice("leader_turn"),
-        ),
+        true => found.problem(State::Warn, "the nodes are short of CPU", advice("leader_turn")),
     }
 }
 
@@ -158,10 +151,7 @@ pub(super) fn replication(survey: &Survey, breakdown: Option<&Breakdown>) -> Fin
     match furthest {
         Some((Wide(lag), node, log)) if lag > LAG_SIZE_MAX => Finding::ok(
             "replication",
-            format!(
-                "{quorum_time}; {node} is {} behind in {log}",
-                show_size(lag)
-            ),
+            format!("{quorum_time}; {node} is {} behind in {log}", show_size(lag)),
         )
         .problem(
             State::Warn,
@@ -226,10 +216,7 @@ pub(super) fn end_to_end(run: Option<&Run>, slo: Option<Objective>) -> Option<Fi
     let [p50, p99, max] =
         [run.p50_us, run.p99_us, run.max_us].map(|span| span.map_or("n/a".into(), us));
     let mark = run.response.p99_us.map_or("~", |_| "");
-    let seen = format!(
-        "p50 {p50}, p99 {mark}{p99}, max {max} of {} appends",
-        run.acked
-    );
+    let seen = format!("p50 {p50}, p99 {mark}{p99}, max {max} of {} appends", run.acked);
     let found = Finding::ok("end_to_end", seen);
     Some(match slo.map(|slo| (slo, slo.missed_by(run))) {
         None => match &run.invalid {
@@ -241,11 +228,9 @@ pub(super) fn end_to_end(run: Option<&Run>, slo: Option<Objective>) -> Option<Fi
             None => found,
         },
         Some((slo, None)) => Finding::ok("end_to_end", format!("{}; meets {slo}", found.finding)),
-        Some((_, Some(why))) => found.problem(
-            State::Bad,
-            why,
-            "start with the stage in the bottleneck row",
-        ),
+        Some((_, Some(why))) => {
+            found.problem(State::Bad, why, "start with the stage in the bottleneck row")
+        }
     })
 }
 
@@ -263,12 +248,7 @@ mod tests {
     use ringwood_ops::remote::survey::samples::{led, survey};
 
     fn span(mean_us: f64) -> StageSpan {
-        StageSpan {
-            count: 1_000,
-            mean_us,
-            p50_us: mean_us,
-            p99_us: mean_us * 2.0,
-        }
+        StageSpan { count: 1_000, mean_us, p50_us: mean_us, p99_us: mean_us * 2.0 }
     }
 
     fn disks(means_us: [f64; 2]) -> Vec<Disk> {
@@ -281,11 +261,8 @@ mod tests {
     }
 
     fn breakdown(turn_us: f64) -> Breakdown {
-        let stages = [
-            (Stage::LeaderTurn, turn_us),
-            (Stage::FollowerTurn, 20.0),
-            (Stage::Quorum, 900.0),
-        ];
+        let stages =
+            [(Stage::LeaderTurn, turn_us), (Stage::FollowerTurn, 20.0), (Stage::Quorum, 900.0)];
         Breakdown {
             service_us: 1_400.0,
             stages: BTreeMap::from(
@@ -342,10 +319,7 @@ mod tests {
         let mut answers = led();
         let client_rtt = network(&survey(&answers), Some(Nanos(250_000)));
         let finding = "highest RTT between nodes: 42us (node-1 to node-2), client to leader: 250us";
-        assert_eq!(
-            (client_rtt.state, &client_rtt.finding[..]),
-            (State::Ok, finding)
-        );
+        assert_eq!((client_rtt.state, &client_rtt.finding[..]), (State::Ok, finding));
         assert_eq!(network(&survey(&answers), None).state, State::Warn);
 
         let leader = answers[0].status.as_mut().unwrap();
@@ -362,10 +336,7 @@ mod tests {
     #[test]
     fn objective_fails_if_nothing_was_appended() {
         assert_eq!(end_to_end(None, None), None);
-        let slo = Objective {
-            share: Share::P99,
-            limit: Nanos(5_000_000),
-        };
+        let slo = Objective { share: Share::P99, limit: Nanos(5_000_000) };
         let found = end_to_end(None, Some(slo)).expect("an objective always gives a finding");
         assert_eq!(found.state, State::Bad);
     }

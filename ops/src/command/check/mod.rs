@@ -225,9 +225,7 @@ impl TestLog {
                 return Ok(Some(test_log));
             }
             Ok(test_log) if args.log.is_some() => {
-                output::message(format!(
-                    "appending to {name}: {load}, which will stay in the log"
-                ));
+                output::message(format!("appending to {name}: {load}, which will stay in the log"));
                 return Ok(Some(test_log));
             }
             Ok(_) => (format!("{name} is not empty"), true),
@@ -266,10 +264,7 @@ impl TestLog {
     ) -> Result<(Plan, Measured), Failure> {
         let target = ClusterTarget::new(vec![client.clone()], vec![self.log.clone()]);
         let plan = Plan {
-            mode: Mode::Open {
-                rate_per_s: args.rate,
-                arrivals: Arrivals::Even,
-            },
+            mode: Mode::Open { rate_per_s: args.rate, arrivals: Arrivals::Even },
             payload: Payload::fixed(RECORD_SIZE).expect("a valid record size"),
             seed: 1,
             // `clear` needs every append counted, to detect other producers' records.
@@ -302,10 +297,7 @@ impl TestLog {
 
 /// The time needed to collect enough samples for the percentile.
 fn duration(args: &Perf) -> Duration {
-    let objective = args.slo.unwrap_or(Objective {
-        share: Share::P99,
-        limit: Nanos(u64::MAX),
-    });
+    let objective = args.slo.unwrap_or(Objective { share: Share::P99, limit: Nanos(u64::MAX) });
     objective.duration_min(args.rate).max(APPEND_MIN)
 }
 

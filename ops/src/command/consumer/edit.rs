@@ -53,13 +53,7 @@ pub(super) struct SeekArgs {
     #[arg(long, short, alias = "topics", value_delimiter = ',', value_parser = parse_topic)]
     topic: Vec<String>,
     /// Only these partitions
-    #[arg(
-        long,
-        short,
-        value_name = "N,..",
-        value_delimiter = ',',
-        requires = "topic"
-    )]
+    #[arg(long, short, value_name = "N,..", value_delimiter = ',', requires = "topic")]
     partition: Vec<usize>,
     #[command(flatten)]
     flags: Flags,
@@ -119,12 +113,7 @@ impl SeekArgs {
             (.., Some((shift, old))) => old.saturating_add_signed(shift),
             _ => return Ok(None),
         };
-        Ok(Some(Seek {
-            topic: topic.into(),
-            partition,
-            old,
-            new: new.max(first).min(end),
-        }))
+        Ok(Some(Seek { topic: topic.into(), partition, old, new: new.max(first).min(end) }))
     }
 }
 
@@ -163,13 +152,9 @@ pub(super) async fn seek(
         Some(_) => format!("move the offsets of consumer group {name:?}"),
         None => format!("create consumer group {name:?}"),
     };
-    let rows = seeks
-        .iter()
-        .map(|it| (&*it.topic, it.partition, it.old, Some(it.new)));
+    let rows = seeks.iter().map(|it| (&*it.topic, it.partition, it.old, Some(it.new)));
     let preview = Preview::new(name, summary, rows);
-    preview
-        .run(client, GroupEdit::Seek(&seeks), args.flags, global)
-        .await
+    preview.run(client, GroupEdit::Seek(&seeks), args.flags, global).await
 }
 
 pub(super) async fn delete(
@@ -182,9 +167,7 @@ pub(super) async fn delete(
     let group = find_idle(groups, name)?.ok_or_else(|| unknown_group(name))?;
     let rows = (group.partitions.iter()).map(|it| (&*it.topic, it.partition, it.committed, None));
     let preview = Preview::new(name, format!("delete consumer group {name:?}"), rows);
-    preview
-        .run(client, GroupEdit::Delete, args.flags, global)
-        .await
+    preview.run(client, GroupEdit::Delete, args.flags, global).await
 }
 
 /// Refuses a group with members before the plan is shown. `edit_group` checks again.
@@ -217,12 +200,7 @@ impl<'a> Preview<'a> {
             table.add_row([topic.into(), partition.to_string(), number(old), number(new)]);
             json!({ "topic": topic, "partition": partition, "old": old.map(Wide), "new": new.map(Wide) })
         }));
-        Self {
-            group,
-            summary,
-            table: output::table_text(&mut table),
-            partitions,
-        }
+        Self { group, summary, table: output::table_text(&mut table), partitions }
     }
 
     fn document(&self, state: &str) -> Value {
@@ -246,19 +224,12 @@ impl<'a> Preview<'a> {
             GroupEdit::Seek(_) => Ask::OnTerminal,
             GroupEdit::Delete => Ask::Always,
         };
-        if !flags
-            .confirm_text(&self.document("planned"), &text, ask, global)
-            .await?
-        {
+        if !flags.confirm_text(&self.document("planned"), &text, ask, global).await? {
             return Ok(Exit::Ok);
         }
         let edited = edit_group(client, self.group, edit).await;
         edited.map_err(|error| failure(self.group, error))?;
-        print(
-            global,
-            &self.document("done"),
-            &format!("done: {}\n", self.summary),
-        )
+        print(global, &self.document("done"), &format!("done: {}\n", self.summary))
     }
 }
 

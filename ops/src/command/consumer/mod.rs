@@ -57,11 +57,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn unknown_group(name: &str) -> Failure {
-    Failure::new(
-        Exit::Refused,
-        format!("there is no consumer group {name:?}"),
-    )
-    .fix("see 'ringwood consumer list'")
+    Failure::new(Exit::Refused, format!("there is no consumer group {name:?}"))
+        .fix("see 'ringwood consumer list'")
 }
 
 fn list(groups: &[ConsumerGroup], global: &Global) -> Result<Exit, Failure> {
@@ -87,22 +84,10 @@ fn list(groups: &[ConsumerGroup], global: &Global) -> Result<Exit, Failure> {
 fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exit, Failure> {
     let group = groups.iter().find(|group| group.name == name);
     let group = group.ok_or_else(|| unknown_group(name))?;
-    let mut table = output::table(&[
-        "TOPIC",
-        "PARTITION",
-        "COMMITTED",
-        "END",
-        "LAG",
-        "MEMBER",
-        "HOST",
-    ]);
+    let mut table =
+        output::table(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "HOST"]);
     for it in &group.partitions {
-        let member = it
-            .member
-            .as_deref()
-            .unwrap_or("-")
-            .escape_debug()
-            .to_string();
+        let member = it.member.as_deref().unwrap_or("-").escape_debug().to_string();
         let client = it.member.as_ref().and_then(|id| group.clients.get(id));
         table.add_row([
             it.topic.clone(),
@@ -120,21 +105,9 @@ fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exi
 }
 
 fn summary(group: &ConsumerGroup) -> String {
-    let ConsumerGroup {
-        state,
-        protocol,
-        clients,
-        ..
-    } = group;
-    let text = format!(
-        "state {state}, protocol {protocol}, members {}",
-        clients.len()
-    );
-    match clients
-        .values()
-        .filter(|it| it.protocol != *protocol)
-        .count()
-    {
+    let ConsumerGroup { state, protocol, clients, .. } = group;
+    let text = format!("state {state}, protocol {protocol}, members {}", clients.len());
+    match clients.values().filter(|it| it.protocol != *protocol).count() {
         0 => text,
         count => format!("{text} ({count} classic)"),
     }

@@ -28,12 +28,8 @@ const DESCRIPTOR_COUNT_MIN: u64 = 256;
 const REGISTERED_SIZE: u64 = 148 << 20;
 
 /// Clocks that are read without entering the kernel.
-const VDSO_CLOCKS: [&str; 4] = [
-    "tsc",
-    "kvm-clock",
-    "arch_sys_counter",
-    "hyperv_clocksource_tsc_page",
-];
+const VDSO_CLOCKS: [&str; 4] =
+    ["tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page"];
 
 /// Warning threshold for a durable 4 KiB write.
 const DURABLE_SLOW: Nanos = Nanos(5_000_000);
@@ -43,17 +39,13 @@ const ROUNDS_FACTOR_MAX: u64 = 3;
 
 /// Converts a startup failure to a finding.
 fn of_failure(check: &'static str, failure: &Failure) -> Finding {
-    let fix = failure
-        .suggested_fix()
-        .unwrap_or("check the kernel log (dmesg)");
+    let fix = failure.suggested_fix().unwrap_or("check the kernel log (dmesg)");
     Finding::ok(check, "a node cannot start").problem(State::Bad, failure.cause(), fix)
 }
 
 pub(super) fn kernel(release: &str) -> Finding {
     let found = Finding::ok("kernel", format!("Linux {release}"));
-    let mut numbers = release
-        .split(|c: char| !c.is_ascii_digit())
-        .map(str::parse::<u32>);
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= KERNEL_MIN => found,
         _ => found.problem(
@@ -71,30 +63,18 @@ pub(super) fn io_uring() -> Finding {
         Err(error) => return of_failure("io_uring", &ringwood_ops::cli::refusal::of_ring(&error)),
     };
     if let Some(cause) = ring.probe().fallback_cause().map(ToString::to_string) {
-        let (cause, fix) = cause
-            .split_once("; fix: ")
-            .expect("these errors name a fix");
-        let found = Finding::ok(
-            "io_uring",
-            "unavailable; a node uses epoll, which is slower",
-        );
+        let (cause, fix) = cause.split_once("; fix: ").expect("these errors name a fix");
+        let found = Finding::ok("io_uring", "unavailable; a node uses epoll, which is slower");
         return found.problem(State::Warn, cause, fix);
     }
-    let unused = ring
-        .probe()
-        .levers()
-        .filter_map(|(lever, state)| match state {
-            Use::Used => None,
-            Use::Unused(why) => Some(format!("without {lever:?}: {why}")),
-        });
+    let unused = ring.probe().levers().filter_map(|(lever, state)| match state {
+        Use::Used => None,
+        Use::Unused(why) => Some(format!("without {lever:?}: {why}")),
+    });
     let unused: Vec<String> = unused.collect();
     Finding::ok(
         "io_uring",
-        ["allowed".to_owned()]
-            .into_iter()
-            .chain(unused)
-            .collect::<Vec<_>>()
-            .join("; "),
+        ["allowed".to_owned()].into_iter().chain(unused).collect::<Vec<_>>().join("; "),
     )
 }
 
@@ -110,9 +90,7 @@ pub(super) fn polled_mode(cores: usize) -> Finding {
 
 /// Whether `serve` can lock its memory and register its write buffers.
 pub(super) fn memlock() -> Finding {
-    let limit = getrlimit(Resource::Memlock)
-        .current
-        .filter(|_| !MemoryLock::is_unlimited());
+    let limit = getrlimit(Resource::Memlock).current.filter(|_| !MemoryLock::is_unlimited());
     let has_swap = read_to_string("/proc/swaps").map_or(true, |list| list.lines().count() > 1);
     let ring = Ring::new(&RingOptions::default());
     let registers = ring.is_ok_and(|ring| ring.probe().uses(Lever::RegisteredBuffers));
@@ -149,11 +127,9 @@ fn assess_nofile(limit: Option<u64>) -> Finding {
     let found = Finding::ok("nofile", format!("{shown} descriptors"));
     let fix = format!("set LimitNOFILE={DESCRIPTOR_COUNT} in the systemd unit (ulimit -Hn)");
     match limit {
-        Some(..DESCRIPTOR_COUNT_MIN) => found.problem(
-            State::Bad,
-            "the limit is too low for a node to open its data files",
-            fix,
-        ),
+        Some(..DESCRIPTOR_COUNT_MIN) => {
+            found.problem(State::Bad, "the limit is too low for a node to open its data files", fix)
+        }
         Some(..DESCRIPTOR_COUNT) => found.problem(
             State::Warn,
             format!("a node will accept fewer than {CLIENT_COUNT_MAX} clients"),
@@ -218,14 +194,12 @@ pub(super) fn disk(dir: &Path) -> Result<(Finding, Option<Floor>), FloorError> {
     let (mut found, floor) = match floor::measure(&options) {
         Ok(floor) => (assess_disk(&floor), Some(floor)),
         // The directory has passed its checks by then, and the `io_uring` finding names the cause.
-        Err(FloorError::Ring(_) | FloorError::Disk(DiskError::Ring(_))) => (
-            Finding::ok("disk", "direct I/O; speed not measured without io_uring"),
-            None,
-        ),
-        Err(FloorError::Disk(error)) => (
-            of_failure("disk", &ringwood_ops::cli::refusal::of_disk(&error)),
-            None,
-        ),
+        Err(FloorError::Ring(_) | FloorError::Disk(DiskError::Ring(_))) => {
+            (Finding::ok("disk", "direct I/O; speed not measured without io_uring"), None)
+        }
+        Err(FloorError::Disk(error)) => {
+            (of_failure("disk", &ringwood_ops::cli::refusal::of_disk(&error)), None)
+        }
         Err(error) => return Err(error),
     };
     if existing != dir {
@@ -241,12 +215,9 @@ pub(super) fn disk(dir: &Path) -> Result<(Finding, Option<Floor>), FloorError> {
 /// `dir` itself, or the directory below which `init` would create it.
 fn existing_ancestor(dir: &Path) -> &Path {
     let is_missing = |path: &Path| {
-        path.symlink_metadata()
-            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
-    dir.ancestors()
-        .find(|path| !is_missing(path))
-        .unwrap_or(Path::new("."))
+    dir.ancestors().find(|path| !is_missing(path)).unwrap_or(Path::new("."))
 }
 
 fn assess_disk(floor: &Floor) -> Finding {
@@ -266,10 +237,7 @@ fn assess_disk(floor: &Floor) -> Finding {
     if one.p50() > DURABLE_SLOW {
         return found.problem(
             State::Warn,
-            format!(
-                "the disk adds more than {:.0} ms to every append",
-                micros(DURABLE_SLOW) / 1e3
-            ),
+            format!("the disk adds more than {:.0} ms to every append", micros(DURABLE_SLOW) / 1e3),
             "use an SSD, preferably with power-loss protection",
         );
     }
@@ -320,22 +288,9 @@ mod tests {
             [Ok, Ok, Warn]
         );
         let limits = [None, Some(148 << 20), Some(8 << 20)];
-        assert_eq!(
-            states(limits.map(|limit| assess_memlock(limit, false, true))),
-            [Ok, Ok, Warn]
-        );
-        let nofile = [
-            None,
-            Some(65_536),
-            Some(5_696),
-            Some(5_695),
-            Some(1_024),
-            Some(255),
-        ];
-        assert_eq!(
-            states(nofile.map(assess_nofile)),
-            [Ok, Ok, Ok, Warn, Warn, Bad]
-        );
+        assert_eq!(states(limits.map(|limit| assess_memlock(limit, false, true))), [Ok, Ok, Warn]);
+        let nofile = [None, Some(65_536), Some(5_696), Some(5_695), Some(1_024), Some(255)];
+        assert_eq!(states(nofile.map(assess_nofile)), [Ok, Ok, Ok, Warn, Warn, Bad]);
     }
 
     #[test]
@@ -345,10 +300,7 @@ mod tests {
             states(["tsc", "kvm-clock", "", "hpet"].map(assess_clock_source)),
             [Ok, Ok, Ok, Warn]
         );
-        assert_eq!(
-            states(["performance", "", "powersave"].map(assess_governor)),
-            [Ok, Ok, Warn]
-        );
+        assert_eq!(states(["performance", "", "powersave"].map(assess_governor)), [Ok, Ok, Warn]);
         assert_eq!(states([load(0.9, 2), load(1.1, 2)]), [Ok, Warn]);
     }
 
@@ -372,11 +324,7 @@ mod tests {
         };
         let found = [[100, 150, 300], [100, 150, 301], [4_000, 5_001, 6_000]];
         let found = found.map(|medians| assess_disk(&floor(medians)));
-        assert!(
-            found[0]
-                .finding
-                .contains("in 150 us, with three writers in 300 us")
-        );
+        assert!(found[0].finding.contains("in 150 us, with three writers in 300 us"));
         assert_eq!(states(found), [State::Ok, State::Warn, State::Warn]);
     }
 }

@@ -21,9 +21,7 @@ impl Descendants {
     pub(super) fn adopt() -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
         let inherited = children_by_parent().remove(&getpid().as_raw_pid());
-        Ok(Self {
-            inherited: inherited.unwrap_or_default(),
-        })
+        Ok(Self { inherited: inherited.unwrap_or_default() })
     }
 
     /// Returns once all are gone. One that cannot be killed is waited for.

@@ -82,14 +82,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<ExitCode, Failure
     // A blocked stderr must not stop the renewals.
     streams::detach();
     let client = connect::open(global).await?;
-    let host = rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned();
-    let holder = args
-        .holder
-        .clone()
-        .unwrap_or_else(|| format!("{host}:{}", std::process::id()));
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let holder = args.holder.clone().unwrap_or_else(|| format!("{host}:{}", std::process::id()));
     output::message(format!("campaigning for {} as {holder}", args.name));
     let won = tokio::select! {
         won = client.campaign(&args.name, &holder, args.ttl) => Some(won.map_err(super::lease::failure)?),
@@ -157,9 +151,7 @@ async fn supervise(
     match report {
         Some(it) if !it.is_late => return Ok(code.into()),
         None if lease.is_held() => return Err(fault("its watchdog process has ended")),
-        _ => output::message(format!(
-            "lost the leadership of {name}, and stopped the command"
-        )),
+        _ => output::message(format!("lost the leadership of {name}, and stopped the command")),
     }
     Ok(match code {
         0 => Exit::Unknown.into(),
@@ -185,9 +177,5 @@ fn exec(parent: Pid, command: &[OsString]) -> Result<ExitCode, Failure> {
     }
     let error = Command::new(&command[0]).args(&command[1..]).exec();
     output::message(format!("error: cannot run {:?}: {error}", command[0]));
-    Ok(ExitCode::from(if error.kind() == ErrorKind::NotFound {
-        127
-    } else {
-        126
-    }))
+    Ok(ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }))
 }

@@ -87,10 +87,7 @@ pub(super) fn start(
     stdin: BorrowedFd<'_>,
 ) -> io::Result<(Sender, Receiver)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-    let (files, mut space) = (
-        [stdin],
-        [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))],
-    );
+    let (files, mut space) = ([stdin], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
     let byte = [IoSlice::new(&[0])];
@@ -128,10 +125,7 @@ pub(super) async fn run(mut command: Command) -> io::Result<()> {
 /// Runs the command until it exits or must be killed, and then kills its process group.
 async fn watch(mut command: Command, orders: &mut Receiver) -> io::Result<Report> {
     let mut exits = signal(SignalKind::child())?;
-    let mut report = Report {
-        code: KILLED,
-        is_late: true,
-    };
+    let mut report = Report { code: KILLED, is_late: true };
     let (mut term_at, mut kill_at) = match orders.receive().await {
         Some(Order::Deadlines { term, kill }) if now() < term => (term, kill),
         _ => return Ok(report),

@@ -82,11 +82,7 @@ pub(super) fn read(path: &Path, file: OpenFile) -> Result<FileReport, Failure> {
 
 impl FileReport {
     fn count(&mut self, name: &str, piece: Piece) {
-        let Piece {
-            position,
-            size,
-            what,
-        } = piece;
+        let Piece { position, size, what } = piece;
         let mut bad =
             |what: &dyn std::fmt::Display| self.bad.push(Damage::at(name, position, size, what));
         match what {
@@ -122,18 +118,12 @@ impl FileReport {
                 let header = &flush.header;
                 self.flushes += 1;
                 self.node_tag = Some(format!("{:08x}", header.node_tag));
-                let first = self
-                    .first_lsn
-                    .map_or(header.lsn.0, |lsn| lsn.0.min(header.lsn.0));
+                let first = self.first_lsn.map_or(header.lsn.0, |lsn| lsn.0.min(header.lsn.0));
                 let end = self.end_lsn.map_or(0, |lsn| lsn.0).max(header.end().0);
                 (self.first_lsn, self.end_lsn) = (Some(Wide(first)), Some(Wide(end)));
                 let [min, max] = self.lives.unwrap_or([Wide(header.life); 2]);
                 self.lives = Some([Wide(min.0.min(header.life)), Wide(max.0.max(header.life))]);
-                for item in flush
-                    .items
-                    .iter()
-                    .filter_map(|item| item.item.as_ref().ok())
-                {
+                for item in flush.items.iter().filter_map(|item| item.item.as_ref().ok()) {
                     match item {
                         ItemSeen::Block(header) => {
                             self.blocks.0 += 1;
@@ -174,12 +164,7 @@ impl FileReport {
 }
 
 pub(super) fn page(report: &FileReport) -> String {
-    let mut page = format!(
-        "{}: a {} of {}",
-        report.path,
-        report.kind,
-        show_size(report.size.0)
-    );
+    let mut page = format!("{}: a {} of {}", report.path, report.kind, show_size(report.size.0));
     if let Some(tag) = &report.node_tag {
         page.push_str(&format!(", node tag {tag}"));
     }
@@ -193,11 +178,7 @@ pub(super) fn page(report: &FileReport) -> String {
             "  state snapshot with {} voters and {} producers; {}\n",
             report.voters,
             report.producers,
-            if report.sealed {
-                "sealed"
-            } else {
-                "not sealed"
-            }
+            if report.sealed { "sealed" } else { "not sealed" }
         ));
     }
     if let (Some(first), Some(end), Some([min, max])) =
@@ -209,10 +190,7 @@ pub(super) fn page(report: &FileReport) -> String {
             report.flushes, first.0, end.0, min.0, max.0, report.votes, report.checkpoints
         ));
     }
-    page.push_str(&format!(
-        "  {} blocks with {} records",
-        report.blocks.0, report.records.0
-    ));
+    page.push_str(&format!("  {} blocks with {} records", report.blocks.0, report.records.0));
     if let (Some(first), Some(last)) = (report.first_index, report.last_index) {
         page.push_str(&format!(", index {} to {}", first.0, last.0));
     }

@@ -46,10 +46,7 @@ struct StartReport {
 
 impl StartReport {
     fn of(start: &Start) -> Self {
-        Self {
-            life: Wide(start.life),
-            number: format!("{:016x}", start.number),
-        }
+        Self { life: Wide(start.life), number: format!("{:016x}", start.number) }
     }
 }
 
@@ -141,10 +138,7 @@ fn voters(path: &Path, pins: &[Pin]) -> Vec<VoterReport> {
     let name = |pin: &Pin| {
         let mut voters = identity.iter().flat_map(|identity| &identity.voters);
         let voter = voters.find(|voter| voter.id == pin.node);
-        voter.map_or_else(
-            || format!("{:016x}", pin.node.0),
-            |voter| voter.name.clone(),
-        )
+        voter.map_or_else(|| format!("{:016x}", pin.node.0), |voter| voter.name.clone())
     };
     let report = |pin: &Pin| VoterReport {
         voter: name(pin),
@@ -189,12 +183,7 @@ pub(super) fn page(report: &PairReport) -> String {
     }
     if !report.voters.is_empty() {
         let mut table = output::table(&["VOTER", "INCARNATION", "LIFE", "START"]);
-        for VoterReport {
-            voter,
-            incarnation,
-            start,
-        } in &report.voters
-        {
+        for VoterReport { voter, incarnation, start } in &report.voters {
             let life = start.life.0.to_string();
             table.add_row([voter, incarnation, &life, &start.number]);
         }

@@ -31,21 +31,13 @@ fn bytes(field: &Value) -> Option<Vec<u8>> {
 
 /// Without leading zeros, such as a sign byte.
 fn number(field: &Value) -> Option<Vec<u8>> {
-    Some(
-        bytes(field)?
-            .into_iter()
-            .skip_while(|it| *it == 0)
-            .collect(),
-    )
+    Some(bytes(field)?.into_iter().skip_while(|it| *it == 0).collect())
 }
 
 fn key(entry: &Value) -> Option<Key> {
     let text = |name: &str| entry[name].as_str().filter(|it| !it.is_empty());
-    let encrypts = text("alg").is_some_and(|it| {
-        ["RSA-OAEP", "RSA1_5", "ECDH"]
-            .iter()
-            .any(|start| it.starts_with(start))
-    });
+    let encrypts = text("alg")
+        .is_some_and(|it| ["RSA-OAEP", "RSA1_5", "ECDH"].iter().any(|start| it.starts_with(start)));
     let operations = entry["key_ops"].as_array().filter(|it| !it.is_empty());
     let verifies = operations.is_none_or(|it| it.iter().any(|it| it == "verify" || it == "sign"));
     (text("use").is_none_or(|it| it == "sig") && verifies && !encrypts).then_some(())?;

@@ -20,48 +20,23 @@ const NAME_SIZE_MAX: usize = 32;
 #[command(next_help_heading = "Kafka listeners")]
 pub(super) struct Flags {
     /// Further listeners, such as outside=0.0.0.0:9094; use the same names on every node. That of --kafka is named 'default'
-    #[arg(
-        long,
-        requires = "kafka",
-        value_name = "NAME=HOST:PORT,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, requires = "kafka", value_name = "NAME=HOST:PORT,..", value_delimiter = ',')]
     #[arg(value_parser = |it: &str| named(it, |it| address::socket(it, address::KAFKA_PORT)))]
     kafka_listener: Vec<(String, SocketAddr)>,
     /// Address that a listener's clients are told to use [default: its own]
-    #[arg(
-        long,
-        requires = "kafka",
-        value_name = "NAME=HOST:PORT,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, requires = "kafka", value_name = "NAME=HOST:PORT,..", value_delimiter = ',')]
     #[arg(value_parser = |it: &str| named(it, address::parse_kafka))]
     kafka_listener_advertise: Vec<(String, String)>,
     /// How a listener admits clients: any of certificate, scram, plain, oauth and plaintext, joined by '+' [default: all that the node allows]
-    #[arg(
-        long,
-        requires = "kafka",
-        value_name = "NAME=LOGINS,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, requires = "kafka", value_name = "NAME=LOGINS,..", value_delimiter = ',')]
     #[arg(value_parser = |it: &str| named(it, parse_methods))]
     kafka_listener_logins: Vec<(String, Vec<Method>)>,
     /// Certificate that a listener shows, from any CA; its key is the .key file beside it, or else in the same file [default: the node's]
-    #[arg(
-        long,
-        requires = "kafka",
-        value_name = "NAME=FILE,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, requires = "kafka", value_name = "NAME=FILE,..", value_delimiter = ',')]
     #[arg(value_parser = |it: &str| named(it, |it| Ok(PathBuf::from(it))))]
     kafka_listener_cert: Vec<(String, PathBuf)>,
     /// Private key of that certificate, if it is in another file
-    #[arg(
-        long,
-        requires = "kafka",
-        value_name = "NAME=FILE,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, requires = "kafka", value_name = "NAME=FILE,..", value_delimiter = ',')]
     #[arg(value_parser = |it: &str| named(it, |it| Ok(PathBuf::from(it))))]
     kafka_listener_key: Vec<(String, PathBuf)>,
 }
@@ -150,10 +125,7 @@ impl Flags {
         let (mut all, mut keys) = (Vec::new(), self.kafka_listener_key.clone());
         for (name, path) in &self.kafka_listener_cert {
             let slot = slot(ports, ("cert", name), |it| &mut it.certificate)?;
-            let key = keys
-                .extract_if(.., |it| it.0 == *name)
-                .next()
-                .map(|it| it.1);
+            let key = keys.extract_if(.., |it| it.0 == *name).next().map(|it| it.1);
             let served = Arc::new(Served::load(name, path, key.as_deref())?);
             *slot = Some(served.clone());
             all.push(served);
@@ -212,10 +184,7 @@ mod tests {
             let words = Vec::from_iter(methods.iter().map(|it| it.name().to_uppercase()));
             let mut text = format!("Out-1={}", words.join(["+", " + "][random.usize(..2)]));
             assert_eq!(named(&text, parse_methods), Ok(("out-1".into(), methods)));
-            text.insert(
-                random.usize(..=text.len()),
-                random.choice(['/', 'é', '=']).unwrap(),
-            );
+            text.insert(random.usize(..=text.len()), random.choice(['/', 'é', '=']).unwrap());
             assert!(named(&text, parse_methods).is_err(), "{text}");
         }
     }

@@ -25,10 +25,8 @@ pub(super) fn config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConf
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|it| it.to_string())?.dangerous();
-    Ok(
-        (builder.with_custom_certificate_verifier(Arc::new(Pinned { trusted, chains })))
-            .with_no_client_auth(),
-    )
+    Ok((builder.with_custom_certificate_verifier(Arc::new(Pinned { trusted, chains })))
+        .with_no_client_auth())
 }
 
 impl ServerCertVerifier for Pinned {

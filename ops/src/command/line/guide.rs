@@ -12,15 +12,9 @@ const GROUPS: [(&str, &str); 8] = [
     ("Get started", "dev status profile"),
     ("Records", "append read tail log topic consumer"),
     ("Coordination", "lease elect"),
-    (
-        "Run a cluster",
-        "init serve member node leader op cluster gossip",
-    ),
+    ("Run a cluster", "init serve member node leader op cluster gossip"),
     ("Security", "user cert"),
-    (
-        "Back up and repair",
-        "backup scrub verify inspect dump recover unpin",
-    ),
+    ("Back up and repair", "backup scrub verify inspect dump recover unpin"),
     ("Measure and test", "bench check doctor sim"),
     ("Help", "help bug-report generate"),
 ];
@@ -45,9 +39,7 @@ pub(crate) fn render(stopped: &mut clap::Error) -> String {
         }
     }
     let text = stopped.to_string();
-    let is_root_help = root
-        .get_about()
-        .is_some_and(|it| text.starts_with(&it.to_string()));
+    let is_root_help = root.get_about().is_some_and(|it| text.starts_with(&it.to_string()));
     is_root_help.then(|| group(&text)).flatten().unwrap_or(text)
 }
 
@@ -63,9 +55,7 @@ fn group(help: &str) -> Option<String> {
     };
     for (heading, names) in GROUPS {
         let take = |name| {
-            let at = lines
-                .iter()
-                .position(|it| it.split_whitespace().next() == Some(name));
+            let at = lines.iter().position(|it| it.split_whitespace().next() == Some(name));
             Some(lines.remove(at?))
         };
         add(heading, names.split(' ').filter_map(take).collect());
@@ -83,10 +73,7 @@ mod tests {
         let mut root = command();
         let help = render(&mut root.try_get_matches_from_mut(["r", "-h"]).unwrap_err());
         assert!(help.contains("\nRecords:\n  append "), "{help}");
-        assert!(
-            !help.contains(&format!("\n{OTHER}:")),
-            "add to GROUPS: {help}"
-        );
+        assert!(!help.contains(&format!("\n{OTHER}:")), "add to GROUPS: {help}");
         for command in root.get_subcommands() {
             let line = format!("\n  {} ", command.get_name());
             assert_eq!(help.matches(&line).count(), 1, "{line}");

@@ -12,28 +12,22 @@ fn parsed(flags: &str, variables: &str, file: &str) -> Result<String, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("r.toml");
     std::fs::write(&path, file).unwrap();
-    let pairs = variables
-        .split_whitespace()
-        .map(|it| it.split_once('=').unwrap());
+    let pairs = variables.split_whitespace().map(|it| it.split_once('=').unwrap());
     let pairs = pairs.map(|(name, value)| (name.into(), value.into()));
     let line = format!("r serve {flags}");
     let line = line.split_whitespace().map(Into::into).collect();
     let root = command();
-    complete(
-        &root,
-        line,
-        pairs.chain([(CONFIG_VARIABLE.into(), path.into())]),
-    )
-    .and_then(|(line, _)| root.try_get_matches_from(line))
-    .and_then(|matches| Cli::from_arg_matches(&matches))
-    .map(|cli| match cli.verb {
-        Verb::Serve(mut args) => {
-            args.settings.unset.clear();
-            format!("{args:?}")
-        }
-        other => panic!("{other:?}"),
-    })
-    .map_err(|error| error.to_string())
+    complete(&root, line, pairs.chain([(CONFIG_VARIABLE.into(), path.into())]))
+        .and_then(|(line, _)| root.try_get_matches_from(line))
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+        .map(|cli| match cli.verb {
+            Verb::Serve(mut args) => {
+                args.settings.unset.clear();
+                format!("{args:?}")
+            }
+            other => panic!("{other:?}"),
+        })
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -48,40 +42,21 @@ fn every_option_can_come_from_the_file_or_the_environment() {
             continue;
         }
         // Others require these.
-        let base = [
-            "/d",
-            "--kafka=127.0.0.1:1",
-            "--http=127.0.0.1:1",
-            "--tls-cert=/c",
-        ];
-        let own = if arg.is_positional() {
-            "/d".into()
-        } else {
-            format!("--{name}=")
-        };
+        let base = ["/d", "--kafka=127.0.0.1:1", "--http=127.0.0.1:1", "--tls-cert=/c"];
+        let own = if arg.is_positional() { "/d".into() } else { format!("--{name}=") };
         let base = Vec::from_iter(base.into_iter().filter(|it| !it.starts_with(&own))).join(" ");
         let default = parsed(&base, "", "");
         let listed = arg.get_possible_values();
-        let values = listed
-            .iter()
-            .map(|it| it.get_name())
-            .chain(samples.split(' '));
+        let values = listed.iter().map(|it| it.get_name()).chain(samples.split(' '));
         let mut values = values.filter(|it| !is_of::<PathBuf>(arg) || *it == "/x");
         let (value, expected) = values
             .find_map(|value| {
-                let flag = if arg.is_positional() {
-                    value.into()
-                } else {
-                    format!("{own}{value}")
-                };
+                let flag = if arg.is_positional() { value.into() } else { format!("{own}{value}") };
                 let result = parsed(&format!("{base} {flag}"), "", "");
                 (result.is_ok() && result != default).then_some((value, result))
             })
             .unwrap_or_else(|| panic!("add a sample value for {name}"));
-        let (line, pair) = (
-            format!("{name} = '{value}'"),
-            format!("{}={value}", variable(name)),
-        );
+        let (line, pair) = (format!("{name} = '{value}'"), format!("{}={value}", variable(name)));
         assert_eq!(parsed(&base, "", &line), expected, "{line}");
         assert_eq!(parsed(&base, &pair, ""), expected, "{pair}");
         assert_eq!(
@@ -96,20 +71,10 @@ fn every_option_can_come_from_the_file_or_the_environment() {
 fn a_flag_wins_over_the_environment_and_that_over_the_file() {
     let kafka = "kafka = '127.0.0.1:1'\nkafka_auto_create = true";
     for (flags, variables, file, plain) in [
-        (
-            "--rack a",
-            "RINGWOOD_SERVE_RACK=b",
-            "rack = 'c'",
-            "--rack a",
-        ),
+        ("--rack a", "RINGWOOD_SERVE_RACK=b", "rack = 'c'", "--rack a"),
         ("", "RINGWOOD_SERVE_RACK=b", "rack = 'c'", "--rack b"),
         ("", "RINGWOOD_SERVE_RACK=", "rack = 'c'", "--rack c"),
-        (
-            "",
-            "RINGWOOD_LOG_LEVEL=warn",
-            "log-level = 'error'",
-            "--log-level warn",
-        ),
+        ("", "RINGWOOD_LOG_LEVEL=warn", "log-level = 'error'", "--log-level warn"),
         ("--poll=false", "", "poll = true", ""),
         ("", "RINGWOOD_SERVE_POLL=0", "poll = true", ""),
         ("--unset kafka", "", kafka, ""),
@@ -120,12 +85,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
             "--kafka 127.0.0.1:1 --kafka-auto-create --kafka-partitions 2",
         ),
         ("", "", "kafka-auto-create = false\nretain-for = []", ""),
-        (
-            "--retain-for a=1d",
-            "",
-            "retain-for = ['b=2d']",
-            "--retain-for a=1d",
-        ),
+        ("--retain-for a=1d", "", "retain-for = ['b=2d']", "--retain-for a=1d"),
         (
             "",
             "",
@@ -133,12 +93,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
             "--retain-for a=1d,b=2d --cpus 0,2",
         ),
         // The variables of clients and of the container's entry point.
-        (
-            "",
-            "RINGWOOD_TLS_CERT=c RINGWOOD_NODE=n RINGWOOD_VOTERS=n=h:1 RINGWOOD_LISTEN=x",
-            "",
-            "",
-        ),
+        ("", "RINGWOOD_TLS_CERT=c RINGWOOD_NODE=n RINGWOOD_VOTERS=n=h:1 RINGWOOD_LISTEN=x", "", ""),
     ] {
         let expected = parsed(&format!("{plain} d"), "", "").unwrap();
         let found = parsed(&format!("{flags} d"), variables, file).unwrap();
@@ -149,47 +104,19 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 #[test]
 fn a_mistake_names_its_place_and_a_fix() {
     for (variables, file, expected) in [
-        (
-            "",
-            "\nlisen = 'x'",
-            "r.toml:2: unknown setting 'lisen'\n  fix: did you mean 'listen'?",
-        ),
+        ("", "\nlisen = 'x'", "r.toml:2: unknown setting 'lisen'\n  fix: did you mean 'listen'?"),
         (
             "",
             "log-level = 'inf'",
             "r.toml:1: invalid value 'inf' for 'log-level'\n  fix: did you mean 'info'?",
         ),
-        (
-            "",
-            "read-lease = 'soon'",
-            "r.toml:1: invalid value 'soon' for 'read-lease': ",
-        ),
-        (
-            "",
-            "kafka-partitions = 3",
-            "r.toml:1: 'kafka-partitions' needs 'kafka'",
-        ),
+        ("", "read-lease = 'soon'", "r.toml:1: invalid value 'soon' for 'read-lease': "),
+        ("", "kafka-partitions = 3", "r.toml:1: 'kafka-partitions' needs 'kafka'"),
         ("", "http = true", "r.toml:1: 'http' is not a switch"),
-        (
-            "",
-            "tls-cert = ''",
-            "r.toml:1: invalid value '' for 'tls-cert'",
-        ),
-        (
-            "",
-            "[kafka]\npartitions = 3",
-            "r.toml:1: the file cannot have sections",
-        ),
-        (
-            "",
-            "no-balance = true\nno_balance = true",
-            "r.toml:2: 'no-balance' is already set",
-        ),
-        (
-            "RINGWOOD_SERVE_POLL=maybe",
-            "",
-            "RINGWOOD_SERVE_POLL: invalid value 'maybe'",
-        ),
+        ("", "tls-cert = ''", "r.toml:1: invalid value '' for 'tls-cert'"),
+        ("", "[kafka]\npartitions = 3", "r.toml:1: the file cannot have sections"),
+        ("", "no-balance = true\nno_balance = true", "r.toml:2: 'no-balance' is already set"),
+        ("RINGWOOD_SERVE_POLL=maybe", "", "RINGWOOD_SERVE_POLL: invalid value 'maybe'"),
     ] {
         let error = parsed("d", variables, file).unwrap_err();
         assert!(error.contains(expected), "{error}");

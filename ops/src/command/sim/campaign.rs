@@ -92,11 +92,7 @@ fn outcome(seed: u64, overrides: &Overrides) -> Outcome {
         Ok(report) => swarm.fault_span.0 + report.heal_span.0,
         Err(failure) => failure.at.0,
     };
-    Outcome {
-        seed,
-        simulated: Duration::from_nanos(simulated),
-        result,
-    }
+    Outcome { seed, simulated: Duration::from_nanos(simulated), result }
 }
 
 /// A progress bar on stderr, hidden unless that is a terminal.
@@ -121,10 +117,7 @@ impl Totals {
         let factor = u128::from(outcome.seed) * 2 + 1;
         self.trace_sum = self.trace_sum.wrapping_add(trace_sum.wrapping_mul(factor));
         if let Err(failure) = outcome.result
-            && self
-                .failure
-                .as_ref()
-                .is_none_or(|before| failure.seed < before.seed)
+            && self.failure.as_ref().is_none_or(|before| failure.seed < before.seed)
         {
             self.failure = Some(failure);
         }
@@ -148,9 +141,7 @@ impl Totals {
     /// The coverage marks that no run reached.
     pub(super) fn unreached_marks(&self) -> Vec<&'static str> {
         let list = self.marks.list().into_iter();
-        list.filter(|(_, count)| *count == 0)
-            .map(|(name, _)| name)
-            .collect()
+        list.filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
     }
 
     fn progress(&self) -> String {
@@ -184,11 +175,7 @@ mod tests {
     fn digest_is_independent_of_the_thread_count() {
         let sums: Vec<_> = [1, 3]
             .map(|thread_count| {
-                let campaign = Campaign {
-                    first: 40,
-                    count: 12,
-                    thread_count,
-                };
+                let campaign = Campaign { first: 40, count: 12, thread_count };
                 let totals = campaign.play(&overrides(), &AtomicBool::new(false));
                 assert!(totals.failure.is_none(), "{:?}", totals.failure);
                 assert_eq!(totals.seed_count, 12);
@@ -197,20 +184,12 @@ mod tests {
             .into();
         assert_eq!(sums[0], sums[1]);
         let [mut half, rest] = [40, 46].map(|first| {
-            let campaign = Campaign {
-                first,
-                count: 6,
-                thread_count: 2,
-            };
+            let campaign = Campaign { first, count: 6, thread_count: 2 };
             campaign.play(&overrides(), &AtomicBool::new(false))
         });
         half.join(rest);
         assert_eq!((half.trace_sum, half.event_count), sums[0]);
-        let other = Campaign {
-            first: 41,
-            count: 12,
-            thread_count: 2,
-        };
+        let other = Campaign { first: 41, count: 12, thread_count: 2 };
         let totals = other.play(&overrides(), &AtomicBool::new(false));
         assert_ne!(totals.trace_sum, sums[0].0);
         let totals = other.play(&overrides(), &AtomicBool::new(true));

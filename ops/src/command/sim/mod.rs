@@ -170,9 +170,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
     }
     let mut campaign = Campaign {
         first: args.seed.unwrap_or_else(random_seed),
-        count: args
-            .seeds
-            .unwrap_or(if args.seed.is_some() { 1 } else { SEED_COUNT }),
+        count: args.seeds.unwrap_or(if args.seed.is_some() { 1 } else { SEED_COUNT }),
         thread_count: args
             .threads
             .unwrap_or_else(|| thread::available_parallelism().map_or(1, std::num::NonZero::get)),
@@ -190,10 +188,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
         totals.join(Campaign { first, ..campaign }.play(&overrides, &interrupted));
         campaign.count *= 2;
     }
-    let found = totals
-        .failure
-        .as_ref()
-        .map(|failure| ShrunkFailure::new(&overrides, failure));
+    let found = totals.failure.as_ref().map(|failure| ShrunkFailure::new(&overrides, failure));
     let found = found.transpose()?;
     let _ = match global.output {
         Output::Json => output::print_json(&document(&campaign, &totals, found.as_ref()))?,
@@ -208,11 +203,7 @@ pub(crate) async fn run(args: &Args, global: &Global) -> Result<Exit, exit::Fail
         return Err(exit::Failure::new(Exit::Internal, cause)
             .fix("run more seeds; if that does not help, the simulator has a coverage gap"));
     }
-    Ok(if found.is_some() {
-        Exit::Internal
-    } else {
-        Exit::Ok
-    })
+    Ok(if found.is_some() { Exit::Internal } else { Exit::Ok })
 }
 
 /// How long the runs are.
@@ -246,9 +237,7 @@ impl Args {
         for name in &self.without {
             check_fault_name(name)?;
         }
-        let minutes = self
-            .minutes
-            .map(|minutes| Duration::from_secs(60 * minutes));
+        let minutes = self.minutes.map(|minutes| Duration::from_secs(60 * minutes));
         let span = self.span.or(minutes);
         let overrides = Overrides {
             size: match (self.whole, self.quick) {
@@ -289,10 +278,7 @@ fn check_fault_name(name: &str) -> Result<(), exit::Failure> {
     } else {
         format!("unknown kind of fault '{name}'")
     };
-    let fix = format!(
-        "use a fault's number, or one of: {}",
-        fault_kinds.join(", ")
-    );
+    let fix = format!("use a fault's number, or one of: {}", fault_kinds.join(", "));
     Err(exit::Failure::new(Exit::Usage, cause).fix(fix))
 }
 
@@ -327,9 +313,7 @@ impl Overrides {
         };
         swarm.fault_span = self.span.unwrap_or(swarm.fault_span);
         swarm.node_count = self.node_count.unwrap_or(swarm.node_count);
-        self.without
-            .iter()
-            .fold(swarm, |swarm, name| swarm.without(name).unwrap_or(swarm))
+        self.without.iter().fold(swarm, |swarm, name| swarm.without(name).unwrap_or(swarm))
     }
 }
 
@@ -388,12 +372,7 @@ impl ShrunkFailure {
         if overrides.shard_count > 1 {
             command += &format!(" --shards {}", overrides.shard_count);
         }
-        for name in overrides
-            .without
-            .iter()
-            .map(String::as_str)
-            .chain(unneeded.iter().copied())
-        {
+        for name in overrides.without.iter().map(String::as_str).chain(unneeded.iter().copied()) {
             command += &format!(" --without {name}");
         }
         for fault in &shrunk.swarm.skipped {
@@ -408,18 +387,10 @@ impl ShrunkFailure {
         let last_lines =
             save_trace(&shrunk.swarm, overrides.shard_count, &path).map_err(|error| {
                 let cause = format!("cannot write the trace to {}: {error}", path.display());
-                exit::Failure::new(Exit::Internal, format!("{original}\n{cause}")).fix(format!(
-                    "free disk space or set TMPDIR, then run: {command}"
-                ))
+                exit::Failure::new(Exit::Internal, format!("{original}\n{cause}"))
+                    .fix(format!("free disk space or set TMPDIR, then run: {command}"))
             })?;
-        Ok(Self {
-            original: original.clone(),
-            shrunk,
-            unneeded,
-            last_lines,
-            path,
-            command,
-        })
+        Ok(Self { original: original.clone(), shrunk, unneeded, last_lines, path, command })
     }
 }
 
@@ -452,10 +423,7 @@ fn page(campaign: &Campaign, totals: &Totals, found: Option<&ShrunkFailure>) -> 
     let mut page = String::new();
     if let Some(found) = found {
         let failure = &found.shrunk.failure;
-        page += &format!(
-            "seed {} violates: {}\n",
-            found.original.seed, failure.invariant
-        );
+        page += &format!("seed {} violates: {}\n", found.original.seed, failure.invariant);
         if !failure.detail.is_empty() {
             page += &format!("{}\n", failure.detail);
         }
@@ -480,11 +448,8 @@ fn page(campaign: &Campaign, totals: &Totals, found: Option<&ShrunkFailure>) -> 
         for line in &found.last_lines {
             page += &format!("{line}\n");
         }
-        page += &format!(
-            "\nfull trace: {}\nreplay:     {}\n\n",
-            found.path.display(),
-            found.command
-        );
+        page +=
+            &format!("\nfull trace: {}\nreplay:     {}\n\n", found.path.display(), found.command);
     }
     let mut table = output::table(&["COVERAGE MARK", "COUNT"]);
     for (name, count) in totals.marks.list() {
@@ -563,12 +528,7 @@ fn document(campaign: &Campaign, totals: &Totals, found: Option<&ShrunkFailure>)
         simulated_s: totals.simulated.as_secs_f64(),
         events: Wide(totals.event_count),
         trace_sum: format!("{:032x}", totals.trace_sum),
-        marks: totals
-            .marks
-            .list()
-            .into_iter()
-            .map(|(name, count)| (name, Wide(count)))
-            .collect(),
+        marks: totals.marks.list().into_iter().map(|(name, count)| (name, Wide(count))).collect(),
         failure: found.map(|found| FailureDocument {
             seed: Wide(found.original.seed),
             invariant: found.shrunk.failure.invariant.clone(),

@@ -78,11 +78,7 @@ pub(super) fn play(name: &str, is_traced: bool, output: Output) -> Result<Exit, 
         Err(failure) => (failure.told.clone(), Some(failure.to_string())),
     };
     let foil = known.and_then(|scenario| scenario.foil);
-    let exit = if failure.is_none() {
-        Exit::Ok
-    } else {
-        Exit::Internal
-    };
+    let exit = if failure.is_none() { Exit::Ok } else { Exit::Internal };
     let _ = match output {
         Output::Json => output::print_json(&ScenarioDocument {
             schema: "ringwood.scenario/v1",

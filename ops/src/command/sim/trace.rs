@@ -89,9 +89,7 @@ pub(super) struct TextTrace {
 
 impl TextTrace {
     pub(super) fn new(node_count: usize) -> Self {
-        Self {
-            nodes: vec![Role::Down; node_count],
-        }
+        Self { nodes: vec![Role::Down; node_count] }
     }
 
     /// Formats an event: time, roles with the acting node in brackets, and description.
@@ -111,11 +109,8 @@ impl TextTrace {
         }
         let mut lanes = String::with_capacity(3 * self.nodes.len());
         for (node, mark) in self.nodes.iter().enumerate() {
-            let (open, close) = if record.lane == Lane::Node(node) {
-                ('[', ']')
-            } else {
-                (' ', ' ')
-            };
+            let (open, close) =
+                if record.lane == Lane::Node(node) { ('[', ']') } else { (' ', ' ') };
             lanes.extend([open, mark.letter(), close]);
         }
         let micros = record.at.0 / 1_000;
@@ -185,10 +180,7 @@ pub(super) struct JsonLines<'w> {
 impl<'w> JsonLines<'w> {
     /// Writes the head: the schema, and the seed with its options, or the scenario's name.
     pub(super) fn begin(out: &'w mut dyn Write, subject: Subject<'_>) -> Self {
-        let mut lines = Self {
-            out,
-            result: Ok(()),
-        };
+        let mut lines = Self { out, result: Ok(()) };
         let (scenario, swarm) = match subject {
             Subject::Seed(swarm) => (None, Some(swarm)),
             Subject::Scenario(name) => (Some(name), None),

@@ -111,10 +111,7 @@ mod tests {
         let long = "x".repeat(75);
         let rows = [["a", "1", "ok"], [&long, "22", "one\ntwo"]];
         assert_eq!(
-            table(
-                &["LOG", "END", "STATE"],
-                &rows.map(|it| it.map(String::from).into())
-            ),
+            table(&["LOG", "END", "STATE"], &rows.map(|it| it.map(String::from).into())),
             format!("LOG  END  STATE\na    1    ok\n{long}\n     22   one\n          two\n")
         );
         let start = "n1's disk ".repeat(6);

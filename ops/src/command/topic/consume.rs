@@ -43,13 +43,7 @@ pub(super) struct Args {
     #[arg(value_parser = parse_topic)]
     topic: String,
     /// Read only these partitions
-    #[arg(
-        long,
-        short,
-        alias = "partitions",
-        value_name = "N,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, short, alias = "partitions", value_name = "N,..", value_delimiter = ',')]
     partition: Vec<usize>,
     #[command(flatten)]
     selection: Selection,
@@ -101,10 +95,7 @@ impl Sink {
 
 pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let mut sink = Sink {
-        printer: args.printer(global.output)?,
-        quota: args.selection.quota(),
-    };
+    let mut sink = Sink { printer: args.printer(global.output)?, quota: args.selection.quota() };
     let client = connect::open(global).await?;
     let mut partitions = Partitions::find(&client, &args.topic)?;
     let selected = partitions.select(&args.partition)?;

@@ -29,13 +29,7 @@ pub(crate) struct Args {
     #[arg(value_parser = parse_topic)]
     topic: String,
     /// Only these partitions [default: all]
-    #[arg(
-        long,
-        short,
-        alias = "partitions",
-        value_name = "N,..",
-        value_delimiter = ','
-    )]
+    #[arg(long, short, alias = "partitions", value_name = "N,..", value_delimiter = ',')]
     partition: Vec<usize>,
     /// Offset of the first record to keep in each partition
     #[arg(long, group = "point", value_name = "OFFSET", value_parser = parse_count::<u64>)]
@@ -53,10 +47,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
-    let overview = client
-        .overview_with_sizes()
-        .await
-        .map_err(catalog_failure)?;
+    let overview = client.overview_with_sizes().await.map_err(catalog_failure)?;
     let logs = topics::find(&client, &overview, &args.topic)?.partitions;
     let selected = Partitions::find(&client, &args.topic)?.select(&args.partition)?;
     let examine = async |index: usize| {
@@ -75,37 +66,22 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         let cut = before.unwrap_or(extent.end);
         if args.before_time.is_some() && cut > extent.start {
             let last = async { client.log(log).read(cut - 1..cut).await?.next().await };
-            if last
-                .await
-                .map_err(fault)?
-                .is_some_and(|it| it.timestamp.is_none())
-            {
-                let cause = format!(
-                    "offset {} of {log} has no timestamp, so its age is unknown",
-                    cut - 1
-                );
+            if last.await.map_err(fault)?.is_some_and(|it| it.timestamp.is_none()) {
+                let cause =
+                    format!("offset {} of {log} has no timestamp, so its age is unknown", cut - 1);
                 return Err(Failure::new(Exit::Refused, cause)
                     .fix("use --before OFFSET, or set retention.ms"));
             }
         }
         match cut {
             before if before <= extent.end => Ok((index, extent, before.max(extent.start))),
-            _ => Err(fault(FetchError::BeyondEnd {
-                end_offset: extent.end,
-            })),
+            _ => Err(fault(FetchError::BeyondEnd { end_offset: extent.end })),
         }
     };
     let selected = stream::iter(selected.into_iter().filter(|it| *it < logs.len()));
-    let cuts: Vec<_> = selected
-        .map(&examine)
-        .buffered(PARALLEL_COUNT)
-        .try_collect()
-        .await?;
+    let cuts: Vec<_> = selected.map(&examine).buffered(PARALLEL_COUNT).try_collect().await?;
 
-    let (mut text, mut total) = (
-        format!("plan: trim topic {}\n", args.topic),
-        Amount::default(),
-    );
+    let (mut text, mut total) = (format!("plan: trim topic {}\n", args.topic), Amount::default());
     let mut partitions = Vec::new();
     for (index, extent, before) in &cuts {
         let amount = extent.below(*before);
@@ -123,11 +99,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let document = |state| -> Value {
         json!({ "schema": "ringwood.topic-trim/v1", "state": state, "topic": args.topic, "partitions": partitions })
     };
-    if !args
-        .flags
-        .confirm_text(&document("planned"), &text, Ask::Always, global)
-        .await?
-    {
+    if !args.flags.confirm_text(&document("planned"), &text, Ask::Always, global).await? {
         return Ok(Exit::Ok);
     }
     for (index, _, before) in cuts.iter().filter(|it| it.2 > it.1.start) {
@@ -136,15 +108,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let failure = connect::trim_failure(log, *before, error);
             match failure.exit() {
                 Exit::Auth => failure,
-                _ => Failure::new(Exit::Unknown, failure.cause()).fix(format!(
-                    "the partitions before {index} are trimmed; repeat the command"
-                )),
+                _ => Failure::new(Exit::Unknown, failure.cause())
+                    .fix(format!("the partitions before {index} are trimmed; repeat the command")),
             }
         })?;
     }
-    print(
-        global,
-        &document("done"),
-        &format!("done: trim topic {}\n", args.topic),
-    )
+    print(global, &document("done"), &format!("done: trim topic {}\n", args.topic))
 }

@@ -15,10 +15,7 @@ use super::stores::Location;
 fn warnings(fleet: &Fleet, args: &str) -> String {
     let output = feed(&mut fleet.command(&format!("{args} -o json")), b"");
     assert!(output.status.success(), "{args}: {output:?}");
-    let all = json(&output)["warnings"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let all = json(&output)["warnings"].as_array().cloned().unwrap_or_default();
     let lines = (all.iter()).map(|it| format!("warning: {}\n", it.as_str().unwrap()));
     assert_eq!(String::from_iter(lines), stderr(&output));
     stderr(&output).replace("warning: ", "")
@@ -115,11 +112,7 @@ fn trimmed_records_a_wrong_clock_and_a_mistyped_location_are_noticed() {
     std::fs::write(location.join("manifests/30000101T000000.000Z"), text).unwrap();
     assert!(warnings(&fleet, "backup create copy").starts_with("a clock is or was wrong"));
 
-    fleet.fails(
-        2,
-        "backup create s3:/bucket/x",
-        "neither a directory nor s3://",
-    );
+    fleet.fails(2, "backup create s3:/bucket/x", "neither a directory nor s3://");
     assert!(!fleet.dir("s3:").exists());
 }
 
@@ -135,11 +128,7 @@ fn a_topic_without_a_leader_can_be_left_out() {
         let output = feed(&mut fleet.command("backup create copy --timeout 1s"), b"");
         output.status.code() == Some(7) && stderr(&output).contains("--exclude scratch\n")
     });
-    fleet.fails(
-        2,
-        "backup create copy --exclude scratch-1",
-        "--exclude scratch",
-    );
+    fleet.fails(2, "backup create copy --exclude scratch-1", "--exclude scratch");
     let left_out = "this backup leaves out scratch-0, scratch-1, scratch-2\n";
     assert_eq!(
         warnings(&fleet, "backup create copy --exclude scratch,typo"),

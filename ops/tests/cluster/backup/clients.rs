@@ -12,11 +12,7 @@ async fn clients_that_wait_through_outages_learn_that_their_cluster_was_replaced
     let mut old = Fleet::start(1, "--logs a,t-0");
     let mut writers = [("append a", "a"), ("topic produce t", "t-0")].map(|(args, log)| {
         let mut command = old.command(&format!("{args} --timeout 5s"));
-        let writer = command
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let writer = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         writeln!(writer.stdin.as_ref().unwrap(), "x").unwrap();
         old.await_records(log, "x\n");
         writer
@@ -60,11 +56,7 @@ async fn a_second_restore_of_a_backup_stops_the_leftover_node_and_refuses_its_cl
     first.await_health();
     first.run("log create first");
     let client = Client::builder().endpoints(addresses.clone());
-    let client = client
-        .request_timeout(Duration::from_secs(2))
-        .connect()
-        .await
-        .unwrap();
+    let client = client.request_timeout(Duration::from_secs(2)).connect().await.unwrap();
     first.kill("n1");
     first.kill("n2");
     second.serve("n1", "");

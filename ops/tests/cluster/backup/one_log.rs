@@ -16,10 +16,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.feed("append emptied", "a\nb\n");
     fleet.run("log trim emptied --before 2");
     (0..6).for_each(|n| {
-        _ = fleet.feed(
-            &format!("append compacted --key k{}", n % 3),
-            &format!("{n}\n"),
-        )
+        _ = fleet.feed(&format!("append compacted --key k{}", n % 3), &format!("{n}\n"))
     });
     fleet.await_records("compacted", "3\n4\n5\n");
     fleet.run("log alter t-1 --retain-size 1GB");
@@ -27,16 +24,8 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.run("backup create b");
     let contents = |fleet: &Fleet, log: &str| {
         let it = fleet.json(&format!("log describe {log}"));
-        let fields = [
-            "first_offset",
-            "end_offset",
-            "compaction",
-            "max_record_size_bytes",
-        ];
-        (
-            fields.map(|field| it[field].clone()),
-            fleet.run(&format!("read {log}")),
-        )
+        let fields = ["first_offset", "end_offset", "compaction", "max_record_size_bytes"];
+        (fields.map(|field| it[field].clone()), fleet.run(&format!("read {log}")))
     };
     fleet.fails(5, "backup restore-log b empty", "log empty exists");
     fleet.fails(5, "backup restore-log b other", "no log or topic other");
@@ -61,22 +50,13 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
         stderr(&output).contains("being restored")
     });
     assert!(!fleet.succeeds("append copy --count 1 --timeout 300ms"));
-    assert_eq!(
-        fleet.json("backup create other --exclude large")["left_out"][1],
-        "copy"
-    );
-    let mut partial = Fleet::restore(
-        &location.url(),
-        &[unused_address()],
-        "--exclude large --defer compacted,t",
-    );
+    assert_eq!(fleet.json("backup create other --exclude large")["left_out"][1], "copy");
+    let mut partial =
+        Fleet::restore(&location.url(), &[unused_address()], "--exclude large --defer compacted,t");
     partial.serve("n1", "");
     partial.fails(5, "read large", "large");
     partial.run(&format!("backup restore-log {} compacted", location.url()));
-    assert_eq!(
-        partial.run("read compacted") + &partial.run("read trimmed"),
-        "3\n4\n5\nb\n"
-    );
+    assert_eq!(partial.run("read compacted") + &partial.run("read trimmed"), "3\n4\n5\nb\n");
     // A deferred topic may grow, and come back by partition.
     partial.run("log create t-3");
     partial.run("log alter t-1 --retain-size 7GB");
@@ -86,29 +66,14 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     assert_eq!(warning, "the backup has left out partition t-1");
     partial.run(&format!("backup restore-log {} t", location.url()));
     assert_eq!(partial.run("read t-1"), "1\n");
-    assert!(
-        partial.json("log describe t-1")["retention"]
-            .to_string()
-            .contains("7000000000")
-    );
+    assert!(partial.json("log describe t-1")["retention"].to_string().contains("7000000000"));
     let token = &partial.json("lease acquire l --holder h --ttl 5s")["token"];
-    partial.feed(
-        &format!("append u-0 --fence {}", token.as_str().unwrap()),
-        "1\n",
-    );
+    partial.feed(&format!("append u-0 --fence {}", token.as_str().unwrap()), "1\n");
     partial.run("backup create early --exclude t");
     let warning = &partial.json("backup prune early --keep 1")["warnings"][0];
-    assert!(
-        warning
-            .as_str()
-            .unwrap()
-            .starts_with("no remaining backup has t-0")
-    );
+    assert!(warning.as_str().unwrap().starts_with("no remaining backup has t-0"));
     // The other cluster's tokens would lock out this one's leaseholders.
-    fleet.run(&format!(
-        "backup restore-log {} u-0",
-        partial.dir("early").url()
-    ));
+    fleet.run(&format!("backup restore-log {} u-0", partial.dir("early").url()));
     fleet.feed("append u-0 --fence 1", "2\n");
     drop(partial);
 
@@ -116,9 +81,7 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     location.change(object, &|bytes| bytes[200] ^= 1);
     let leader = fleet.leader_of("copy");
     let (mut running, _stdout) = Served::spawn(&mut fleet.command(restore));
-    eventually("it continues", || {
-        fleet.json("log describe copy")["end_offset"] != "1"
-    });
+    eventually("it continues", || fleet.json("log describe copy")["end_offset"] != "1");
     fleet.kill(&leader);
     assert!(running.0.wait().unwrap().success());
     fleet.serve(&leader, "");

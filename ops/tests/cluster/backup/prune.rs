@@ -11,17 +11,14 @@ use crate::compat::release;
 
 fn verify_all(fleet: &Fleet) -> usize {
     let ids = fleet.run("backup list b");
-    ids.lines()
-        .for_each(|id| _ = fleet.run(&format!("backup verify b --id {id}")));
+    ids.lines().for_each(|id| _ = fleet.run(&format!("backup verify b --id {id}")));
     ids.lines().count()
 }
 
 /// Starts a command, and returns as soon as the condition holds.
 fn start_until(fleet: &Fleet, args: &str, condition: impl Fn() -> bool) -> Served {
-    let (running, started) = (
-        Served(fleet.command(args).stdout(Stdio::null()).spawn().unwrap()),
-        Instant::now(),
-    );
+    let (running, started) =
+        (Served(fleet.command(args).stdout(Stdio::null()).spawn().unwrap()), Instant::now());
     while !condition() {
         assert!(started.elapsed() < HANG_TIMEOUT, "{args}");
     }
@@ -38,28 +35,17 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
         fleet.run(&format!("log trim trimmed --before {number}"));
         fleet.run("backup create b");
     }
-    assert_eq!(
-        fleet.column("backup list b", "backups", "state"),
-        ["complete"; 8]
-    );
+    assert_eq!(fleet.column("backup list b", "backups", "state"), ["complete"; 8]);
     let sizes = fleet.column("backup list b", "backups", "bytes");
     assert_eq!(sizes[7], fleet.json("backup verify b")["bytes"]);
     let all = location.list(".");
-    assert_eq!(
-        fleet.json("backup prune b --keep 6 --dry-run")["objects"],
-        2
-    );
+    assert_eq!(fleet.json("backup prune b --keep 6 --dry-run")["objects"], 2);
     fleet.fails(2, "backup prune b", "--keep");
     assert_eq!(location.list("."), all);
-    assert_eq!(
-        fleet.json("backup prune b --keep 1 --keep-for 1h")["objects"],
-        0
-    );
+    assert_eq!(fleet.json("backup prune b --keep 1 --keep-for 1h")["objects"], 0);
     assert_eq!(fleet.json("backup prune b --keep 6")["objects"], 2);
     assert_eq!(verify_all(&fleet), 6);
-    drop(start_until(&fleet, "backup prune b --keep 2", || {
-        location.list("manifests").len() < 6
-    }));
+    drop(start_until(&fleet, "backup prune b --keep 2", || location.list("manifests").len() < 6));
     verify_all(&fleet);
     fleet.run("backup prune b --keep 2");
     assert_eq!((verify_all(&fleet), location.list("logs").len()), (2, 10));
@@ -67,9 +53,7 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     // A paused run builds on a backup that is pruned, and has an object that no manifest names.
     fleet.feed("append kept", "x\n");
     fleet.run("append trimmed --count 20 --size 1MB");
-    let mut paused = start_until(&fleet, "backup create b", || {
-        location.list("logs").len() > 10
-    });
+    let mut paused = start_until(&fleet, "backup create b", || location.list("logs").len() > 10);
     kill_process(pid_of(&paused.0), Signal::STOP).unwrap();
     fleet.run("backup create b --full");
     fleet.run("backup prune b --keep-for 0s");
@@ -80,21 +64,10 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     let before = location.list("logs");
     fleet.feed("append kept", "x\n");
     fleet.run("backup create b");
-    let lost = location
-        .list("logs")
-        .into_iter()
-        .find(|it| !before.contains(it))
-        .unwrap();
+    let lost = location.list("logs").into_iter().find(|it| !before.contains(it)).unwrap();
     std::fs::remove_file(location.join(&lost)).unwrap();
-    assert_eq!(
-        fleet.run("backup list b --long").matches("damaged").count(),
-        1
-    );
-    fleet.fails(
-        4,
-        "backup prune b --keep 1",
-        "no intact backup would remain",
-    );
+    assert_eq!(fleet.run("backup list b --long").matches("damaged").count(), 1);
+    fleet.fails(4, "backup prune b --keep 1", "no intact backup would remain");
     assert_eq!(location.list("logs"), before);
 }
 
@@ -109,12 +82,7 @@ fn backups_of_the_last_release_stay_until_none_needs_them() {
     }
     fleet.run("backup prune b --keep 2");
     assert_eq!(verify_all(&fleet), 3);
-    let id = fleet
-        .run("backup list b")
-        .lines()
-        .nth(1)
-        .unwrap()
-        .to_owned();
+    let id = fleet.run("backup list b").lines().nth(1).unwrap().to_owned();
     let restore = format!("backup restore-log b a --as c --id {id}");
     fleet.fails(5, &restore, "level 3");
     fleet.kill("n1");
@@ -123,8 +91,5 @@ fn backups_of_the_last_release_stay_until_none_needs_them() {
     fleet.run(&restore);
     assert_eq!(fleet.run("read c"), "x\nx\n");
     fleet.run("backup prune b --keep 1");
-    assert_eq!(
-        (verify_all(&fleet), fleet.dir("b").list("data").len()),
-        (1, 0)
-    );
+    assert_eq!((verify_all(&fleet), fleet.dir("b").list("data").len()), (1, 0));
 }

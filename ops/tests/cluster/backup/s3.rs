@@ -178,8 +178,7 @@ impl State {
         }
         if request.path.starts_with("/b?delete") {
             let keys = String::from_utf8_lossy(&request.body);
-            self.objects
-                .retain(|path, _| !keys.contains(&format!("<Key>{}<", &path[3..])));
+            self.objects.retain(|path, _| !keys.contains(&format!("<Key>{}<", &path[3..])));
             return plain(b"<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>");
         }
         let Some(key) = request.path.starts_with("/b/").then_some(&request.path) else {
@@ -259,11 +258,7 @@ fn a_restore_from_an_archive_takes_no_failed_request_for_damage() {
     // The first read of the object fails, whatever the node has read.
     for name in ["c", "d"] {
         succeed(
-            &mut mock.backup(
-                &other,
-                "restore-log",
-                &format!("a --from-archive --as {name}"),
-            ),
+            &mut mock.backup(&other, "restore-log", &format!("a --from-archive --as {name}")),
             "",
         );
         assert_eq!(other.run(&format!("read {name}")), "a\n");
@@ -286,22 +281,14 @@ fn a_node_reads_its_file_of_credentials_again() {
     write("old");
     skip_journal_fill(&fleet.dir("n1"));
     let mut serve = mock.configure(fleet.command("serve n1 --spin never"));
-    fleet.running.insert(
-        "n1".into(),
-        start(serve.env("AWS_SHARED_CREDENTIALS_FILE", &file)),
-    );
+    fleet.running.insert("n1".into(), start(serve.env("AWS_SHARED_CREDENTIALS_FILE", &file)));
     fleet.set_archive("s3://b");
     fleet.run("log alter a --tier --local-retain-for 0s");
     for _ in 0..2 {
         fleet.feed("append a", "a\n");
         fleet.await_eviction("a");
         write("new");
-        mock.shared
-            .lock()
-            .unwrap()
-            .0
-            .objects
-            .insert("revoked".into(), Vec::new());
+        mock.shared.lock().unwrap().0.objects.insert("revoked".into(), Vec::new());
     }
 }
 
@@ -309,9 +296,7 @@ fn a_node_reads_its_file_of_credentials_again() {
 fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
     let names = Vec::from_iter((0..20).map(|it| format!("a{it}")));
     let fleet = Fleet::start(1, &format!("--logs {} --shards 1", names.join(",")));
-    names
-        .iter()
-        .for_each(|it| drop(fleet.feed(&format!("append {it}"), "a\n")));
+    names.iter().for_each(|it| drop(fleet.feed(&format!("append {it}"), "a\n")));
     let mut count = 0;
     let mock = Mock::start(move |request, _| {
         count += u32::from(request.path.contains("prefix="));
@@ -320,10 +305,7 @@ fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
     });
     let change = |change: &dyn Fn(&mut State)| change(&mut mock.shared.lock().unwrap().0);
     let run = |verb, args: &str| {
-        succeed(
-            &mut mock.backup(&fleet, verb, &format!("{args} -o json --timeout 3s")),
-            "",
-        )
+        succeed(&mut mock.backup(&fleet, verb, &format!("{args} -o json --timeout 3s")), "")
     };
     let read_only = Mock::start(|it, _| (it.method != "GET").then_some(Fault::Refuse(403, "")));
     let mut dry_run = read_only.backup(&fleet, "create", "--dry-run");
@@ -331,13 +313,7 @@ fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
     change(&|it| it.listed = Some(Vec::new()));
     run("create", "");
     change(&|it| {
-        it.listed = Some(
-            it.objects
-                .keys()
-                .filter(|it| it.contains("manifests"))
-                .cloned()
-                .collect(),
-        )
+        it.listed = Some(it.objects.keys().filter(|it| it.contains("manifests")).cloned().collect())
     });
     assert!(!run("create", "").contains("missing"));
     change(&|it| (it.listed, it.has_small_pages) = (None, true));
@@ -348,17 +324,8 @@ fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
     mock.take_requests();
     assert!(run("prune", "--keep 1").contains("frees no space"));
     let requests = mock.take_requests();
-    assert!(
-        requests
-            .iter()
-            .all(|it| it.method != "DELETE" || it.path.contains("manifests"))
-    );
-    change(&|it| {
-        assert_eq!(
-            it.objects.keys().filter(|it| it.contains("logs/")).count(),
-            20
-        )
-    });
+    assert!(requests.iter().all(|it| it.method != "DELETE" || it.path.contains("manifests")));
+    change(&|it| assert_eq!(it.objects.keys().filter(|it| it.contains("logs/")).count(), 20));
     run("verify", "");
 }
 
@@ -429,21 +396,14 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
     std::fs::write(home.path().join("f"), profiles).unwrap();
     let file = format!("SHARED_CREDENTIALS_FILE={}/f", home.path().display());
     std::fs::write(home.path().join("t"), "\u{feff}saved\r\n").unwrap();
-    let (signed, bundle) = (
-        rcgen::generate_simple_self_signed([]),
-        home.path().join("ca"),
-    );
+    let (signed, bundle) = (rcgen::generate_simple_self_signed([]), home.path().join("ca"));
     std::fs::write(&bundle, format!("\u{feff}{}", signed.unwrap().cert.pem())).unwrap();
     let file = format!("{file},CA_BUNDLE={}", bundle.display());
     let pod = "CONTAINER_CREDENTIALS_FULL_URI=URL/pod,CONTAINER_AUTHORIZATION_TOKEN";
     let token = |name| format!("{pod}_FILE={}/{name}", home.path().display());
     let keys = "ACCESS_KEY_ID=id\n,SECRET_ACCESS_KEY=s\r\n";
     for (variables, first_header, signer) in [
-        (
-            &*format!("{keys},SESSION_TOKEN=,REGION= r\n"),
-            "authorization",
-            "=id/",
-        ),
+        (&*format!("{keys},SESSION_TOKEN=,REGION= r\n"), "authorization", "=id/"),
         (&format!("{pod}=t\n"), "authorization: t", "=lent/"),
         (&token("t"), "authorization: saved", "=lent/"),
         (&format!("{file},PROFILE=p"), "authorization", "=own/"),
@@ -454,10 +414,7 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
         assert!(requests[0].header(first_header).is_some(), "{variables}");
         let last = requests.last().unwrap();
         assert!(last.header("authorization").unwrap().contains(signer));
-        assert_ne!(
-            last.header("x-amz-security-token:").map(str::trim),
-            Some("")
-        );
+        assert_ne!(last.header("x-amz-security-token:").map(str::trim), Some(""));
     }
     // Too long for a URL only with the query.
     let long = "a".repeat(65_530 - mock.url.len());
@@ -465,17 +422,9 @@ fn credentials_come_only_from_the_source_that_the_variables_name() {
         ("WEB_IDENTITY_TOKEN_FILE=/dev/null", 8, "AWS_ROLE_ARN"),
         ("ROLE_ARN=r", 8, "AWS_WEB_IDENTITY_TOKEN_FILE"),
         ("SESSION_TOKEN=t", 8, "AWS_ACCESS_KEY_ID"),
-        (
-            "ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=",
-            8,
-            "AWS_SECRET_ACCESS_KEY",
-        ),
+        ("ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=", 8, "AWS_SECRET_ACCESS_KEY"),
         ("ACCESS_KEY_ID=,SECRET_ACCESS_KEY=", 8, "AWS_ACCESS_KEY_ID"),
-        (
-            "CONTAINER_AUTHORIZATION_TOKEN=t",
-            8,
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-        ),
+        ("CONTAINER_AUTHORIZATION_TOKEN=t", 8, "AWS_CONTAINER_CREDENTIALS_FULL_URI"),
         (&format!("{file},PROFILE=half"), 8, "aws_secret_access_key"),
         ("ACCESS_KEY_ID=i\nd,SECRET_ACCESS_KEY=s", 2, "line break"),
         ("ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=\"s\"", 2, "quotes"),
@@ -502,9 +451,7 @@ fn the_fix_names_the_cause_of_a_refusal() {
         (503, "SlowDown", 3, "--timeout"),
     ] {
         let mock = Mock::start(move |it, _| {
-            it.path
-                .starts_with("/b")
-                .then_some(Fault::Refuse(status, code))
+            it.path.starts_with("/b").then_some(Fault::Refuse(status, code))
         });
         let timeout = if status == 503 { "--timeout 2s" } else { "" };
         let list = command(current(), &format!("backup list s3://b {timeout}"));

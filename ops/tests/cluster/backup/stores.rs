@@ -59,23 +59,11 @@ impl S3 {
         let addresses = [(); 4].map(|()| unused_address());
         let host = addresses[0].split_once(':').unwrap().0;
         let mut weed = Command::new("weed");
-        weed.args([
-            "server",
-            "-s3",
-            "-s3.port.iceberg=0",
-            "-master.telemetry=false",
-        ]);
-        weed.args([
-            "-master.volumeSizeLimitMB=64",
-            "-master.peers=none",
-            "-volume.max=200",
-        ]);
+        weed.args(["server", "-s3", "-s3.port.iceberg=0", "-master.telemetry=false"]);
+        weed.args(["-master.volumeSizeLimitMB=64", "-master.peers=none", "-volume.max=200"]);
         weed.arg(format!("-ip={host}")).arg("-dir").arg(dir);
         for (part, address) in ["master", "volume", "filer", "s3"].iter().zip(&addresses) {
-            weed.arg(format!(
-                "-{part}.port={}",
-                address.split_once(':').unwrap().1
-            ));
+            weed.arg(format!("-{part}.port={}", address.split_once(':').unwrap().1));
         }
         for part in ["filer", "s3"] {
             weed.arg(format!("-{part}.localSocket")).arg(dir.join(part));
@@ -83,10 +71,7 @@ impl S3 {
         let endpoint = format!("http://{}", addresses[3]);
         weed.envs(Self::credentials()).current_dir(dir);
         let server = weed.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let s3 = Self {
-            server: Served(server.ok()?),
-            endpoint,
-        };
+        let s3 = Self { server: Served(server.ok()?), endpoint };
         eventually("the S3 server stores objects", || {
             s3.request("PUT", "", b"");
             s3.request("PUT", "/probe", &[0; 99]).status.success()
@@ -95,21 +80,12 @@ impl S3 {
     }
 
     fn credentials() -> [(&'static str, String); 2] {
-        [
-            ("AWS_ACCESS_KEY_ID", "id".into()),
-            ("AWS_SECRET_ACCESS_KEY", "secret".into()),
-        ]
+        [("AWS_ACCESS_KEY_ID", "id".into()), ("AWS_SECRET_ACCESS_KEY", "secret".into())]
     }
 
     fn request(&self, method: &str, path: &str, body: &[u8]) -> Output {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sf",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            "id:secret",
-        ]);
+        curl.args(["-sf", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "id:secret"]);
         curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "-X", method]);
         if !body.is_empty() {
             curl.args(["-H", "content-type: text/plain", "--data-binary", "@-"]);
@@ -132,13 +108,8 @@ impl Location for S3 {
 
     fn list(&self, folder: &str) -> Vec<String> {
         let xml = String::from_utf8(self.request("GET", "", b"").stdout).unwrap();
-        let keys = xml
-            .split("<Key>ring/")
-            .skip(1)
-            .map(|it| it.split('<').next().unwrap());
-        keys.filter(|it| it.starts_with(folder))
-            .map(String::from)
-            .collect()
+        let keys = xml.split("<Key>ring/").skip(1).map(|it| it.split('<').next().unwrap());
+        keys.filter(|it| it.starts_with(folder)).map(String::from).collect()
     }
 
     fn change(&self, name: &str, change: &dyn Fn(&mut Vec<u8>)) {
@@ -157,10 +128,7 @@ fn interrupt_and_corrupt(location: &dyn Location) {
         command
     };
     let create = |fleet: &Fleet, args: &str| {
-        let output = feed(
-            &mut backup(fleet, "create", &format!("-o json {args}")),
-            b"",
-        );
+        let output = feed(&mut backup(fleet, "create", &format!("-o json {args}")), b"");
         assert!(output.status.success(), "{output:?}");
         bytes(&json(&output))
     };
@@ -189,17 +157,11 @@ fn interrupt_and_corrupt(location: &dyn Location) {
     let voters = format!("--cluster d --node d --voters d={}", unused_address());
     let restore = |fleet: &Fleet| backup(fleet, "restore", &format!("d {voters}"));
     let (object, manifest) = (
-        location
-            .list("logs")
-            .into_iter()
-            .find(|it| it.contains("-41-")),
+        location.list("logs").into_iter().find(|it| it.contains("-41-")),
         location.list("manifests").pop(),
     );
     let (object, manifest) = (object.unwrap(), manifest.unwrap());
-    for (name, cause) in [
-        (&object, "offsets 40 to 40 of a"),
-        (&manifest, "is corrupt"),
-    ] {
+    for (name, cause) in [(&object, "offsets 40 to 40 of a"), (&manifest, "is corrupt")] {
         location.change(name, &|bytes| bytes[100] ^= 1);
         exits(&mut backup(&old, "verify", ""), "", 4, cause);
         exits(&mut restore(&old), "", 4, cause);
@@ -208,12 +170,7 @@ fn interrupt_and_corrupt(location: &dyn Location) {
     exits(&mut backup(&old, "create", ""), "", 4, "--full");
     location.change(&manifest, &|bytes| bytes[100] ^= 1);
     location.change(&object, &|bytes| bytes.truncate(9));
-    exits(
-        &mut backup(&old, "verify", ""),
-        "",
-        4,
-        "offsets 40 to 40 of a",
-    );
+    exits(&mut backup(&old, "verify", ""), "", 4, "offsets 40 to 40 of a");
     assert!(create(&old, "--full") > 40_000_000);
 
     // A restore that is killed leaves no node, and can be repeated.
@@ -247,32 +204,12 @@ fn s3_survives_interruption_and_shows_corruption() {
     };
     interrupt_and_corrupt(&s3);
     for (location, variable, code, cause) in [
-        (
-            "s3://bucket",
-            ("AWS_SECRET_ACCESS_KEY", "wrong"),
-            8,
-            "signature",
-        ),
-        (
-            "s3://bucket",
-            ("AWS_ENDPOINT_URL", "localhost:1"),
-            2,
-            "https://",
-        ),
+        ("s3://bucket", ("AWS_SECRET_ACCESS_KEY", "wrong"), 8, "signature"),
+        ("s3://bucket", ("AWS_ENDPOINT_URL", "localhost:1"), 2, "https://"),
         ("s3://other", ("AWS_REGION", "us-east-1"), 5, "bucket"),
-        (
-            "s3://a:9000/b",
-            ("AWS_REGION", "us-east-1"),
-            2,
-            "AWS_ENDPOINT_URL",
-        ),
+        ("s3://a:9000/b", ("AWS_REGION", "us-east-1"), 2, "AWS_ENDPOINT_URL"),
     ] {
         let mut verify = command(current(), &format!("backup verify {location}"));
-        exits(
-            verify.envs(s3.environment()).envs([variable]),
-            "",
-            code,
-            cause,
-        );
+        exits(verify.envs(s3.environment()).envs([variable]), "", code, cause);
     }
 }

@@ -13,11 +13,7 @@ type Verb = (&'static str, i32, &'static str);
 const VERBS_OF_0_1_1: &[Verb] = &[
     ("log create c --replicas 2 --wait", 0, r#""state":"done""#),
     ("log create c", 5, "exists"),
-    (
-        "log alter c --replicas 3 --retain-for 1d --yes --wait",
-        0,
-        r#""logs_moved":1"#,
-    ),
+    ("log alter c --replicas 3 --retain-for 1d --yes --wait", 0, r#""logs_moved":1"#),
     ("op list", 0, r#""logs_done":1"#),
     ("append c --count 3 --fence 7", 0, r#""last":"2""#),
     ("append c --count 1 --fence 6", 5, "7"),
@@ -34,11 +30,7 @@ const VERBS_OF_0_1_1: &[Verb] = &[
     ("user grant alice read --logs a", 0, r#""state":"done""#),
     ("user list", 0, "alice"),
     ("user delete alice --yes", 0, r#""state":"done""#),
-    (
-        "cluster set --replace-dead-after 1h",
-        0,
-        r#""state":"done""#,
-    ),
+    ("cluster set --replace-dead-after 1h", 0, r#""state":"done""#),
     ("cluster show", 0, r#""replace_dead_after":"1h""#),
     ("node drain n1 --yes --wait", 0, r#""state":"done""#),
     ("member list", 0, "drained"),
@@ -50,19 +42,11 @@ const VERBS_OF_0_1_1: &[Verb] = &[
 ];
 
 const VERBS_OF_0_1_3: &[Verb] = &[
-    (
-        "log create d --compact --max-record-size 4MiB --wait",
-        0,
-        r#""state":"done""#,
-    ),
+    ("log create d --compact --max-record-size 4MiB --wait", 0, r#""state":"done""#),
     ("append d --count 1 --size 2MiB --key k", 0, r#""last":"0""#),
     ("log describe d", 0, "4194304"),
     ("log alter a --tier", 5, "no archive"),
-    (
-        "topic create t --partitions 2 --wait",
-        0,
-        r#""state":"done""#,
-    ),
+    ("topic create t --partitions 2 --wait", 0, r#""state":"done""#),
     ("topic describe t", 0, r#""name":"t""#),
     ("topic list", 0, r#""name":"t""#),
     ("topic delete t --yes", 0, r#""state":"done""#),
@@ -72,11 +56,7 @@ const VERBS_OF_0_1_3: &[Verb] = &[
 const VERBS_OF_0_1_4: &[Verb] = &[
     ("cluster set --heal-after 1h", 0, r#""state":"done""#),
     ("cluster show", 0, r#""heal_after":"1h""#),
-    (
-        "user grant bob describe --topics t --exact",
-        0,
-        r#""state":"done""#,
-    ),
+    ("user grant bob describe --topics t --exact", 0, r#""state":"done""#),
     ("user list", 0, r#""right":"describe""#),
     ("cert list", 0, r#""certificates":[]"#),
 ];
@@ -93,27 +73,18 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
         let (_tail, mut followed) = Served::spawn(&mut tail);
         let records = lines(0..500, size);
         nodes.run(client, &format!("append {log}"), &records);
-        records
-            .lines()
-            .for_each(|line| assert_eq!(next_line(&mut followed), line));
+        records.lines().for_each(|line| assert_eq!(next_line(&mut followed), line));
         assert_log(&nodes, client, log, 0, &records);
         nodes.run(client, &format!("log trim {log} --before 100"), "");
         assert_log(&nodes, server, log, 100, &lines(100..500, size));
     }
     nodes.run(client, "scrub --wait", "");
-    for refused in [
-        "append unknown",
-        "read a --from 0",
-        "log trim b --before 501",
-    ] {
+    for refused in ["append unknown", "read a --from 0", "log trim b --before 501"] {
         exits(&mut nodes.client(client, refused), "record\n", 5, "");
     }
     let run = |(args, code, text): &Verb| {
         nodes.await_health(client);
-        let output = feed(
-            &mut nodes.client(client, &format!("--timeout 60s -o json {args}")),
-            b"",
-        );
+        let output = feed(&mut nodes.client(client, &format!("--timeout 60s -o json {args}")), b"");
         let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
         assert!(
             output.status.code() == Some(*code)
@@ -128,9 +99,7 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
     let status = |binary| json(&feed(&mut nodes.client(binary, "status -o json"), b""));
     let old = status(if client == current() { server } else { client });
     assert_keeps_fields(&old, &status(current()));
-    let leader = ["n1", "n2", "n3"]
-        .iter()
-        .position(|name| old["logs"][1]["leader"] == *name);
+    let leader = ["n1", "n2", "n3"].iter().position(|name| old["logs"][1]["leader"] == *name);
     drop(served.remove(leader.unwrap_or(0)));
     nodes.run(client, "append b", &lines(500..600, 5_000));
     assert_log(&nodes, client, "b", 100, &lines(100..600, 5_000));
@@ -142,9 +111,7 @@ fn assert_keeps_fields(old: &Value, new: &Value) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             for (key, value) in old {
-                let kept = new
-                    .get(key)
-                    .unwrap_or_else(|| panic!("field {key} is gone"));
+                let kept = new.get(key).unwrap_or_else(|| panic!("field {key} is gone"));
                 // The keys of `rtt_us` depend on which peers have replied so far.
                 if key != "rtt_us" {
                     assert_keeps_fields(value, kept);
@@ -152,16 +119,10 @@ fn assert_keeps_fields(old: &Value, new: &Value) {
             }
         }
         (Value::Array(old), Value::Array(new)) => {
-            old.iter()
-                .zip(new)
-                .for_each(|(old, new)| assert_keeps_fields(old, new));
+            old.iter().zip(new).for_each(|(old, new)| assert_keeps_fields(old, new));
         }
         (Value::Null, _) | (_, Value::Null) => {}
-        _ => assert_eq!(
-            std::mem::discriminant(old),
-            std::mem::discriminant(new),
-            "{old}, {new}"
-        ),
+        _ => assert_eq!(std::mem::discriminant(old), std::mem::discriminant(new), "{old}, {new}"),
     }
 }
 
@@ -220,12 +181,6 @@ fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
     let by_new = fleet.run("user list");
     fleet.binary = old.clone();
     let by_old = fleet.run("user list");
-    assert!(
-        by_old.contains("orders") && !by_old.contains("billing"),
-        "{by_old}"
-    );
-    assert!(
-        by_new.contains("orders") && by_new.contains("billing"),
-        "{by_new}"
-    );
+    assert!(by_old.contains("orders") && !by_old.contains("billing"), "{by_old}");
+    assert!(by_new.contains("orders") && by_new.contains("billing"), "{by_new}");
 }

@@ -30,11 +30,7 @@ fn open_released_directory(end: fn(Served)) {
     ];
     let served = nodes.serve_all(old, "");
     for (log, first, end, size) in logs {
-        nodes.run(
-            old,
-            &format!("append {log} --timeout 60s"),
-            &lines(0..end, size),
-        );
+        nodes.run(old, &format!("append {log} --timeout 60s"), &lines(0..end, size));
         nodes.run(old, &format!("log trim {log} --before {first}"), "");
     }
     eventually("one segment is deleted and others are written", || {
@@ -46,11 +42,7 @@ fn open_released_directory(end: fn(Served)) {
     succeed(command(current(), "verify").arg(dir), "");
     let served = nodes.serve_all(current(), "");
     for (position, (log, first, end, size)) in logs.into_iter().enumerate() {
-        nodes.run(
-            current(),
-            &format!("append {log}"),
-            &lines(end..end + 50, size),
-        );
+        nodes.run(current(), &format!("append {log}"), &lines(end..end + 50, size));
         assert_log(&nodes, current(), log, first, &lines(first..end + 50, size));
         // A recovered trim shows only once the new term has committed, which the append proves.
         let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
@@ -59,9 +51,7 @@ fn open_released_directory(end: fn(Served)) {
     // The old release must still open the directory, even after a log's last segment is deleted.
     nodes.run(current(), "log trim segment --before 5049", "");
     nodes.run(current(), "log trim trimmed --before 1300", "");
-    eventually("the last segment is deleted", || {
-        !dir.join("log-1/segment-00000001").exists()
-    });
+    eventually("the last segment is deleted", || !dir.join("log-1/segment-00000001").exists());
     served.into_iter().for_each(end);
     succeed(command(current(), "verify").arg(dir), "");
     let _served = nodes.serve_all(old, "");
@@ -82,12 +72,7 @@ fn a_killed_released_directory_opens_whole() {
 
 /// The binaries that open a directory of 0.1.1 in turn, and whether each runs `cluster upgrade`.
 fn successors(old: &str) -> [(&str, bool); 4] {
-    [
-        (current(), false),
-        (old, false),
-        (current(), true),
-        (current(), false),
-    ]
+    [(current(), false), (old, false), (current(), true), (current(), false)]
 }
 
 #[test]
@@ -100,9 +85,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
     let nodes = Nodes::init(old, home.path(), 1, "--logs app-0,deleted");
     let at_home = |binary: &str, args: &str| {
         let mut command = nodes.client(binary, args);
-        command
-            .current_dir(&home)
-            .env("RINGWOOD_TLS_CERT", "certs/admin.crt");
+        command.current_dir(&home).env("RINGWOOD_TLS_CERT", "certs/admin.crt");
         command
     };
     let run = |binary: &str, args: &str| succeed(&mut at_home(binary, args), "");
@@ -123,10 +106,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
     };
     run(old, "cert init");
     run(old, "cert issue --user bob");
-    run(
-        old,
-        &format!("cert issue --node n1 --host {}", nodes.addresses[0]),
-    );
+    run(old, &format!("cert issue --node n1 --host {}", nodes.addresses[0]));
     skip_journal_fill(&nodes.dirs[0]);
     let mut served = serve(old);
     for args in [
@@ -212,19 +192,14 @@ async fn open_files(version: &str, kinds: &[Files]) {
     let dir = &nodes.dirs[0];
     let connect = async || {
         let builder = Client::builder().endpoints(&nodes.addresses);
-        let builder = builder
-            .append_timeout(HANG_TIMEOUT)
-            .request_timeout(HANG_TIMEOUT);
+        let builder = builder.append_timeout(HANG_TIMEOUT).request_timeout(HANG_TIMEOUT);
         builder.connect().await.unwrap()
     };
     let record = |log: usize, offset: u64| {
         format!("{log:07} {offset:07} ").repeat(if log == 0 { 16_000 } else { 250 })
     };
     let has_file = |folder: &str, suffix: &str| {
-        let mut files = fs::read_dir(dir.join(folder))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let mut files = fs::read_dir(dir.join(folder)).into_iter().flatten().flatten();
         files.any(|it| {
             it.file_name().to_string_lossy().ends_with(suffix)
                 && it.metadata().is_ok_and(|it| it.len() > 1 << 20)
@@ -311,12 +286,7 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
         ] {
             for verb in ["serve", "unpin --node n1"] {
                 let mut refused = command("timeout", "60");
-                exits(
-                    refused.arg(old).args(verb.split(' ')).arg(dir),
-                    "",
-                    5,
-                    cause,
-                );
+                exits(refused.arg(old).args(verb.split(' ')).arg(dir), "", 5, cause);
             }
         }
         assert_eq!(contents(dir), before);

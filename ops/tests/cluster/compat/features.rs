@@ -33,24 +33,14 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_5_and_this_rele
 
 fn pass_both_ways(version: &str) {
     let Some(old) = &release(version) else { return };
-    let (mut fleet, broker) = (
-        Fleet::init_with(old, 1, "--logs t-0 --shards 1"),
-        unused_address(),
-    );
-    let (backup, serve_args) = (
-        fleet.dir("backup").display().to_string(),
-        format!("--kafka {broker}"),
-    );
+    let (mut fleet, broker) = (Fleet::init_with(old, 1, "--logs t-0 --shards 1"), unused_address());
+    let (backup, serve_args) =
+        (fleet.dir("backup").display().to_string(), format!("--kafka {broker}"));
     fleet.serve("n1", &serve_args);
     fleet.run("log create c --compact --max-compaction-lag 1ms --retain-size 1GiB");
     let (mut open, mut committed, mut kept) = (None, String::new(), String::new());
     // Each round replaces the keys from 200 * round on. The one before it has left a transaction open.
-    let rounds = [
-        (old.as_str(), "a"),
-        (current(), "b"),
-        (old, "c"),
-        (current(), "d"),
-    ];
+    let rounds = [(old.as_str(), "a"), (current(), "b"), (old, "c"), (current(), "d")];
     for (round, (binary, transaction)) in rounds.into_iter().enumerate() {
         fleet.kill("n1");
         fleet.binary = binary.into();
@@ -59,18 +49,13 @@ fn pass_both_ways(version: &str) {
         assert_eq!(fleet.run("read t-0"), committed);
         if let Some((request, value)) = open.take() {
             let mut raw = Raw::connect(&broker);
-            eventually("it commits", || {
-                raw.call::<EndTxnRequest>(3, &request).error_code == 0
-            });
+            eventually("it commits", || raw.call::<EndTxnRequest>(3, &request).error_code == 0);
             committed += &format!("{value}\n");
             fleet.await_records("t-0", &committed);
         }
 
         let line = |key| format!("{{\"key\":\"{key}\",\"text\":\"{}\"}}\n", value(key, round));
-        fleet.feed(
-            "append c --input json",
-            &String::from_iter((200 * round..1000).map(line)),
-        );
+        fleet.feed("append c --input json", &String::from_iter((200 * round..1000).map(line)));
         let line = |key| value(key, round.min(key / 200)) + "\n";
         kept = (10 * round..1000).map(line).collect();
         // The other release's client rewrites the manifest, and reads the chunks.

@@ -31,8 +31,7 @@ impl Node {
             self.broker
         );
         serve(&mut self.fleet, "n1", &args);
-        self.fleet
-            .await_leaders("all logs are led", |all| !all.contains(&""));
+        self.fleet.await_leaders("all logs are led", |all| !all.contains(&""));
     }
 
     fn connect(&self, user: &str) -> Raw {
@@ -46,10 +45,7 @@ impl Node {
     /// `epoch` is that of the group's member `m`, which must still be valid.
     fn write(&self, round: usize, epoch: i32) {
         for log in ["large", "tiered"] {
-            (self.fleet).feed(
-                &format!("append {log}"),
-                &lines(round..round + 1, LARGE_SIZE),
-            );
+            (self.fleet).feed(&format!("append {log}"), &lines(round..round + 1, LARGE_SIZE));
         }
         self.fleet.await_eviction("tiered");
 
@@ -73,9 +69,8 @@ impl Node {
 
     fn assert_has(&mut self, round_count: usize, old: &str) {
         let server = self.fleet.binary.clone();
-        for (client, log) in [old, current()]
-            .into_iter()
-            .flat_map(|it| [(it, "large"), (it, "tiered")])
+        for (client, log) in
+            [old, current()].into_iter().flat_map(|it| [(it, "large"), (it, "tiered")])
         {
             self.fleet.binary = client.into();
             let read = self.fleet.run(&format!("read {log} --timeout 60s"));
@@ -90,10 +85,7 @@ impl Node {
             let mut raw = self.connect(&format!("user-{round}"));
             let read = raw.call(12, &fetch("t", &[0], 1)).responses[0].partitions[0].error_code;
             let written = raw.produce("t", 0, record("x")).error_code;
-            assert_eq!(
-                [read, written].map(result),
-                [Ok(()), Err(Code::TopicAuthorizationFailed)]
-            );
+            assert_eq!([read, written].map(result), [Ok(()), Err(Code::TopicAuthorizationFailed)]);
         }
     }
 
@@ -101,10 +93,7 @@ impl Node {
     fn restore(&self, backup: &str) -> Self {
         let fleet = Fleet::restore(backup, &[unused_address()], "");
         fleet.run(&format!("backup verify {backup}"));
-        succeed(
-            command("cp", "-a").args([&self.fleet, &fleet].map(|it| it.dir("certs"))),
-            "",
-        );
+        succeed(command("cp", "-a").args([&self.fleet, &fleet].map(|it| it.dir("certs"))), "");
         let broker = unused_address();
         let mut restored = Self { fleet, broker };
         restored.restart(current());

@@ -54,9 +54,7 @@ pub(crate) fn released() -> Option<String> {
 /// Numbered lines with `size` bytes of padding.
 fn lines(numbers: Range<usize>, size: usize) -> String {
     let padding = "x".repeat(size);
-    numbers
-        .map(|number| format!("{number} {padding}\n"))
-        .collect()
+    numbers.map(|number| format!("{number} {padding}\n")).collect()
 }
 
 #[track_caller]

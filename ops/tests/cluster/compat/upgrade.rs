@@ -22,9 +22,7 @@ fn produce(nodes: &Nodes, client: &str, log: &str, stop: &Receiver<()>) -> usize
     let mut count = 0;
     while stop.recv_timeout(Duration::from_millis(25)) == Err(RecvTimeoutError::Timeout) {
         let stdin = append.stdin.as_mut().unwrap();
-        stdin
-            .write_all(lines(count..count + 10, 500).as_bytes())
-            .expect("append keeps running");
+        stdin.write_all(lines(count..count + 10, 500).as_bytes()).expect("append keeps running");
         count += 10;
     }
     let output = append.wait_with_output().unwrap();
@@ -133,21 +131,11 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
         assert!(text.contains(": unknown\n"), "the size in {text}");
     }
     let mut created = Vec::new();
-    let restarts = [
-        (0, current()),
-        (0, old),
-        (0, current()),
-        (1, current()),
-        (2, current()),
-    ];
+    let restarts = [(0, current()), (0, old), (0, current()), (1, current()), (2, current())];
     roll(nodes, &mut served, (old, Level::V1), &restarts, || {
         for client in [old, current()] {
             let log = format!("log-{}", created.len());
-            nodes.run(
-                client,
-                &format!("log create {log} --replicas 2 --timeout 60s"),
-                "",
-            );
+            nodes.run(client, &format!("log create {log} --replicas 2 --timeout 60s"), "");
             created.push(log);
         }
     });
@@ -161,30 +149,20 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     }
 
     let (address, member) = (unused_address(), &nodes.addresses[0]);
-    let mut join = command(
-        old,
-        &format!("init --node n4 --address {address} --join {member}"),
-    );
+    let mut join = command(old, &format!("init --node n4 --address {address} --join {member}"));
     exits(join.arg(home.path().join("n4")), "", 5, "0.1.5");
 
     // A node of 0.1.1 under a member's name is refused for its version.
     served.pop().unwrap().end();
     let (dir, log) = (home.path().join("old"), home.path().join("old.log"));
-    let [n1, n2, n3] = &nodes.addresses[..] else {
-        unreachable!()
-    };
+    let [n1, n2, n3] = &nodes.addresses[..] else { unreachable!() };
     let args = format!("init --cluster c --node n3 --logs a,b --voters n1={n1},n2={n2},n3={n3}");
     succeed(command(old, &args).arg(&dir), "");
     skip_journal_fill(&dir);
-    let stale = start(
-        command(old, "serve --spin never")
-            .arg(dir)
-            .stderr(File::create(&log).unwrap()),
-    );
+    let stale =
+        start(command(old, "serve --spin never").arg(dir).stderr(File::create(&log).unwrap()));
     eventually("the old node is refused", || {
-        fs::read_to_string(&log)
-            .unwrap()
-            .contains("speaks wire version 6")
+        fs::read_to_string(&log).unwrap().contains("speaks wire version 6")
     });
     drop(stale);
     served.push(nodes.serve(current(), 2, "--spin never"));

@@ -27,10 +27,7 @@ fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
     assert_eq!(send(&mut raw, "t", &retry), (0, 3000));
     let cut = batches[0].len() - 20;
     seal(0, &mut batches[0][..cut]);
-    assert_eq!(
-        send(&mut raw, "t", &batches[0][..cut]).0,
-        Code::InvalidRecord.code()
-    );
+    assert_eq!(send(&mut raw, "t", &batches[0][..cut]).0, Code::InvalidRecord.code());
     brokers.fleet.feed("append t-0", "native\n");
     brokers.restart_all();
     brokers.fleet.await_health();
@@ -47,26 +44,17 @@ fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
 
     let expected: Vec<_> = (0..3 * COUNT).map(value).chain(["native".into()]).collect();
     let endpoints = brokers.fleet.endpoints().join(",");
-    for binary in [Some(current().into()), release("0.1.1"), release("0.1.0")]
-        .iter()
-        .flatten()
-    {
+    for binary in [Some(current().into()), release("0.1.1"), release("0.1.0")].iter().flatten() {
         let client = |args| command(binary, &format!("{args} --endpoints {endpoints}"));
         let read = succeed(&mut client("read t-0 --from 2999"), "");
         assert!(read.lines().eq(&expected[2999..]), "{binary}");
         let tail = client("tail t-0 --from 0").stdout(Stdio::piped()).spawn();
         let mut tail = Served(tail.unwrap());
         let mut lines = BufReader::new(tail.0.stdout.take().unwrap());
-        assert!(
-            expected.iter().all(|it| *it == next_line(&mut lines)),
-            "{binary}"
-        );
+        assert!(expected.iter().all(|it| *it == next_line(&mut lines)), "{binary}");
         if !binary.ends_with("0.1.0") {
             let read = succeed(&mut client("read t-0 --from 8999 -o json"), "");
-            assert!(
-                read.contains(r#""key":"key""#) && read.contains("9999"),
-                "{read}"
-            );
+            assert!(read.contains(r#""key":"key""#) && read.contains("9999"), "{read}");
         }
     }
 }

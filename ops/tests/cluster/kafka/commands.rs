@@ -26,13 +26,8 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     let fleet = Fleet::start(1, "--logs a --shards 1");
     let settings = |log: &str| {
         let log = fleet.json(&format!("log describe {log} --timeout 60s"));
-        [
-            "retention",
-            "compaction",
-            "max_record_size_bytes",
-            "wanted_replicas",
-        ]
-        .map(|it| log[it].clone())
+        ["retention", "compaction", "max_record_size_bytes", "wanted_replicas"]
+            .map(|it| log[it].clone())
     };
     fleet.run("topic create t -p 3 -r 1 -c retention.ms=7d -c cleanup.policy=compact,delete -c max.message.bytes=2MiB");
     let wanted = settings("t-0");
@@ -47,11 +42,7 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     fleet.run("log alter t-1 --compact=off --retain-size 1GB");
     fleet.run("log alter t-2 --retain-for off --max-record-size 3MiB");
     let text = fleet.run("topic describe t");
-    for part in [
-        "retention of t-1, t-2 is",
-        "compaction of t-1 is",
-        "limit of t-2 is",
-    ] {
+    for part in ["retention of t-1, t-2 is", "compaction of t-1 is", "limit of t-2 is"] {
         assert!(text.contains(part), "{text}");
     }
     // The change would delete records.
@@ -62,11 +53,7 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
     fleet.run("log delete t-0 --yes");
     fleet.run("log create t-0");
-    eventually("all are alike", || {
-        ["t-0", "t-1", "t-2"]
-            .iter()
-            .all(|it| settings(it) == wanted)
-    });
+    eventually("all are alike", || ["t-0", "t-1", "t-2"].iter().all(|it| settings(it) == wanted));
 }
 
 #[test]
@@ -104,10 +91,7 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
     for (topic, cause) in [("t", "record 2 is refused"), ("u", "with a key")] {
         let mut produce = fleet.command(&format!("topic produce {topic} -p 0"));
         let output = feed(&mut produce, long.as_bytes());
-        assert!(
-            output.status.code() == Some(5) && stderr(&output).contains(cause),
-            "{output:?}"
-        );
+        assert!(output.status.code() == Some(5) && stderr(&output).contains(cause), "{output:?}");
     }
     assert_eq!(fleet.run("read t-0"), "short\n");
     for (code, args, cause) in [
@@ -161,24 +145,13 @@ fn logs_after_a_missing_partition_are_named_and_join_no_new_topic() {
         assert_eq!(response.topics[0].error_code, refusal);
     }
     let topic = MetadataRequestTopic::default().with_name(Some(text("t")));
-    let response = raw.call(
-        9,
-        &MetadataRequest::default().with_topics(Some(vec![topic])),
-    );
-    assert_eq!(
-        response.topics[0].error_code,
-        Code::UnknownTopicOrPartition.code()
-    );
+    let response = raw.call(9, &MetadataRequest::default().with_topics(Some(vec![topic])));
+    assert_eq!(response.topics[0].error_code, Code::UnknownTopicOrPartition.code());
 
     raw.create("t", 1, 1, &[]);
     fleet.fails(5, "topic alter t -p 2", "log t-2 exists");
-    let topic = CreatePartitionsTopic::default()
-        .with_name(text("t"))
-        .with_count(2);
-    let response = raw.call(
-        3,
-        &CreatePartitionsRequest::default().with_topics(vec![topic]),
-    );
+    let topic = CreatePartitionsTopic::default().with_name(text("t")).with_count(2);
+    let response = raw.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic]));
     assert_eq!(response.results[0].error_code, refusal);
     fleet.run("log create t-1 --wait");
     assert_eq!(fleet.run("topic consume t -e"), "old\n");
@@ -206,10 +179,7 @@ fn kcat_and_the_commands_agree_on_partitions_nulls_and_headers() {
     let dump = fleet.run("topic consume theirs -e -o json");
     fleet.feed("topic produce copy --input json", &dump);
     let last: Value = serde_json::from_str(dump.lines().last().unwrap()).unwrap();
-    assert!(
-        last["topic"] == "theirs" && last["partition"] == 6,
-        "{last}"
-    );
+    assert!(last["topic"] == "theirs" && last["partition"] == 6, "{last}");
     assert_eq!(
         fleet.run("topic consume copy -e -f %T,"),
         fleet.run("topic consume theirs -e -f %T,")
@@ -234,16 +204,9 @@ fn kcat_and_the_commands_agree_on_partitions_nulls_and_headers() {
 fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
     let fleet = Fleet::start(1, "--logs t-0,t-1");
     fleet.await_health();
-    let timed = (0..6).map(|it| {
-        format!(
-            "{{\"text\":\"{it}\",\"timestamp_ms\":{}}}\n",
-            it * 10u64.pow(12)
-        )
-    });
-    fleet.feed(
-        "topic produce t -p 0 --input json",
-        &String::from_iter(timed),
-    );
+    let timed =
+        (0..6).map(|it| format!("{{\"text\":\"{it}\",\"timestamp_ms\":{}}}\n", it * 10u64.pow(12)));
+    fleet.feed("topic produce t -p 0 --input json", &String::from_iter(timed));
     fleet.feed("topic produce t -p 1", "a\nb\n");
     fleet.run("log trim t-0 --before 1");
     for (args, expected) in [
@@ -260,11 +223,7 @@ fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
         ("tail t-0 --from start --count 1", "1"),
         ("tail t-0 --count 0", ""),
     ] {
-        assert_eq!(
-            Vec::from_iter(fleet.run(args).lines()).join(" "),
-            expected,
-            "{args}"
-        );
+        assert_eq!(Vec::from_iter(fleet.run(args).lines()).join(" "), expected, "{args}");
     }
     fleet.fails(5, "topic consume t -p 1 --from 4", "past the end");
 
@@ -282,8 +241,5 @@ fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
     let unkeyed = format!("{}\n", "x".repeat(1000)).repeat(100);
     let produced = fleet.feed("topic produce t -o json", &unkeyed);
     let produced: Value = serde_json::from_str(&produced).unwrap();
-    assert!(
-        produced["count"] == "100" && produced["partitions"][2].is_object(),
-        "{produced}"
-    );
+    assert!(produced["count"] == "100" && produced["partitions"][2].is_object(), "{produced}");
 }

@@ -75,16 +75,11 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
         assert_eq!(batches::send(raw, "t", &batch), (0, first as i64));
     }
     // The last batch is served whole.
-    eventually("it is cleaned", || {
-        consume(raw, 0, 1 << 20) == [2, 3, 4, 6, 7, 8]
-    });
+    eventually("it is cleaned", || consume(raw, 0, 1 << 20) == [2, 3, 4, 6, 7, 8]);
     assert_eq!(consume(raw, 0, 1), [2, 3, 4, 6, 7, 8]);
     assert_eq!(consume(raw, 5, 1), [6, 7, 8]);
     let last = |count| fleet.run(&format!("topic consume t -e -f %o, --last {count}"));
-    assert_eq!(
-        [4, 5, 7].map(last),
-        ["3,4,6,8,", "2,3,4,6,8,", "2,3,4,6,8,"]
-    );
+    assert_eq!([4, 5, 7].map(last), ["3,4,6,8,", "2,3,4,6,8,", "2,3,4,6,8,"]);
     let found = [-2, -1, -3, 0, 2500, 8001].map(|time| offset_at(raw, time));
     assert_eq!(found, [0, 9, 3, 2, 3, -1]);
 
@@ -99,9 +94,7 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
 
     // Both kinds of tools show the same settings.
     fleet.run("log alter t-0 --compact=off --min-dirty-ratio 0.25 --yes");
-    eventually("the listener knows", || {
-        !settings(raw, "t").contains_key("cleanup.policy")
-    });
+    eventually("the listener knows", || !settings(raw, "t").contains_key("cleanup.policy"));
     assert_eq!(settings(raw, "t")["min.cleanable.dirty.ratio"], "0.25");
     assert_eq!(raw.produce("t", 0, record("no key")).base_offset, 9);
     assert_eq!(alter(raw, "t", "cleanup.policy", "compact,delete"), 0);
@@ -130,10 +123,7 @@ fn a_node_that_cannot_store_the_catalog_keeps_records_and_serves_new_topics() {
     let topic = MetadataRequestTopic::default().with_name(Some(text("t")));
     let request = MetadataRequest::default().with_topics(Some(vec![topic]));
     eventually("the topic is described", || {
-        brokers.connect(&leader).call(9, &request).topics[0]
-            .partitions
-            .len()
-            == 1
+        brokers.connect(&leader).call(9, &request).topics[0].partitions.len() == 1
     });
     let list = format!("log list --endpoints {}", fleet.addresses[&leader]);
     eventually("its size is known", || {

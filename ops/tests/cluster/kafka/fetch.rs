@@ -38,10 +38,7 @@ fn stored_batches_are_not_copied() {
 /// The records that each partition brings. The offsets advance by them.
 fn consume(raw: &mut Raw, request: &mut FetchRequest) -> Vec<usize> {
     let response = raw.call(12, &*request).responses.remove(0);
-    let partitions = request.topics[0]
-        .partitions
-        .iter_mut()
-        .zip(&response.partitions);
+    let partitions = request.topics[0].partitions.iter_mut().zip(&response.partitions);
     let advance = partitions.map(|(position, found)| {
         assert_eq!(found.error_code, 0);
         let count = records(found).len();
@@ -59,34 +56,24 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
     raw.create("t", 12, 1, &[("max.message.bytes", "5000000")]);
     for offset in 0..12 {
         for index in 0..12 {
-            let size = if (index, offset) == (5, 4) {
-                2_000_000
-            } else {
-                400_000
-            };
+            let size = if (index, offset) == (5, 4) { 2_000_000 } else { 400_000 };
             assert_eq!(raw.produce("t", index, record(vec![0; size])).error_code, 0);
         }
     }
     let mut faults = Vec::new();
     // A partition's limit, the response's limit, and the records that fit.
-    for (each, all, expected) in [
-        (4 << 20, 4 << 20, 10),
-        (1 << 20, 900_000, 2),
-        (100_000, 50 << 20, 1),
-    ] {
+    for (each, all, expected) in
+        [(4 << 20, 4 << 20, 10), (1 << 20, 900_000, 2), (100_000, 50 << 20, 1)]
+    {
         let (mut raw, before) = (brokers.connect("n1"), scrape(&http)["read_bytes_total"]);
         let mut request = fetch("t", &[0; 5], each).with_max_bytes(all);
-        request.topics[0]
-            .partitions
-            .truncate(if each > 1 << 20 { 1 } else { 5 });
+        request.topics[0].partitions.truncate(if each > 1 << 20 { 1 } else { 5 });
         let count: usize = consume(&mut raw, &mut request).iter().sum();
         let read_count = || (scrape(&http)["read_bytes_total"] - before) as usize / 400_000;
         eventually("the metrics are fresh", || read_count() >= count);
         let read_count = read_count();
         if (count, read_count) != (expected, expected) {
-            faults.push(format!(
-                "{each} of {all}: {count} of {read_count} were sent"
-            ));
+            faults.push(format!("{each} of {all}: {count} of {read_count} were sent"));
         }
     }
     // The first block of native records is one batch, so it is read once. Further ones are cut.
@@ -135,9 +122,7 @@ fn consumers_that_stop_reading_hold_up_no_other() {
     }
     let evicted_count = || scrape(&http)["kafka_stalled_consumers_total"] as u64;
     assert_eq!(evicted_count(), 0, "they were still reading");
-    eventually("one that has stopped is disconnected", || {
-        evicted_count() > 0
-    });
+    eventually("one that has stopped is disconnected", || evicted_count() > 0);
     eventually("the waiting consumer is served", || {
         let response = waiting.receive::<FetchRequest>(12).unwrap();
         waiting.send(12, &large);
@@ -180,9 +165,7 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
 
     // Native records are encoded for each consumer.
     let _holding = stall(1, 200);
-    eventually("the share is used up", || {
-        metric("kafka_memory_bytes{for=\"records\"}") > 60e6
-    });
+    eventually("the share is used up", || metric("kafka_memory_bytes{for=\"records\"}") > 60e6);
     let mut request = fetch("t", &[0], 1 << 20);
     while request.topics[0].partitions[0].fetch_offset < 8 {
         consume(&mut raw, &mut request);

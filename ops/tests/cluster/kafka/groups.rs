@@ -128,13 +128,8 @@ fn a_large_group_continues_when_its_coordinator_is_drained_or_removed() {
     brokers.fleet.kill(&first);
 
     // A drained node coordinates only while no other node has a listener.
-    let others: Vec<String> = brokers
-        .fleet
-        .running
-        .keys()
-        .filter(|it| **it != second)
-        .cloned()
-        .collect();
+    let others: Vec<String> =
+        brokers.fleet.running.keys().filter(|it| **it != second).cloned().collect();
     brokers.fleet.change(&format!("node drain {second}"));
     assert_whole(&brokers, &|name| name != second);
     for name in &others {
@@ -148,22 +143,14 @@ fn a_large_group_continues_when_its_coordinator_is_drained_or_removed() {
 fn one_user_cannot_take_all_the_memory_for_groups() {
     let (mut fleet, broker) = (Fleet::init(1, "--logs t-0"), unused_address());
     fleet.run("cert init");
-    fleet.run(&format!(
-        "cert issue --node n1 --host {}",
-        fleet.addresses["n1"]
-    ));
+    fleet.run(&format!("cert issue --node n1 --host {}", fleet.addresses["n1"]));
     let delay = "--kafka-initial-rebalance-delay 100s";
-    fleet.serve(
-        "n1",
-        &format!("--tls-cert certs/n1.crt --kafka {broker} {delay}"),
-    );
+    fleet.serve("n1", &format!("--tls-cert certs/n1.crt --kafka {broker} {delay}"));
     fleet.tls = Some("admin".into());
     fleet.await_health();
     for user in ["alice", "bob"] {
         fleet.run(&format!("cert issue --user {user}"));
-        fleet.run(&format!(
-            "user grant {user} read --topics t --groups {user}"
-        ));
+        fleet.run(&format!("user grant {user} read --topics t --groups {user}"));
     }
     let subscription = Bytes::from(vec![0; 1 << 20]);
     let connect = |user| {
@@ -216,9 +203,6 @@ fn this_release_and_the_previous_one_take_over_each_others_groups() {
 
     let (_served, tool) = serve(&released);
     (old.raw, new.raw) = (Raw::connect(&broker), tool.raw);
-    assert_eq!(
-        (new.heartbeat(), new.offsets()),
-        (Ok(()), vec!["t=3".into()])
-    );
+    assert_eq!((new.heartbeat(), new.offsets()), (Ok(()), vec!["t=3".into()]));
     assert_eq!(old.heartbeat(), Err(Code::FencedInstanceId));
 }

@@ -48,9 +48,7 @@ impl Writer {
         eventually("the step is taken", || {
             self.counter += 1;
             let (token, counter) = (1, self.counter);
-            let call = self
-                .client
-                .transact(log, step, producer, 3, Ticket { token, counter });
+            let call = self.client.transact(log, step, producer, 3, Ticket { token, counter });
             self.runtime.block_on(call).is_ok()
         });
     }
@@ -77,9 +75,7 @@ impl Writer {
         let batch = batch.unwrap();
         let batch = Batch::encoded(batch.to_payload(batch.attributes(), 2000), 1);
         let batch = batch.sequenced(producer, 3, sequence).transactional();
-        self.runtime
-            .block_on(self.client.append_batch("t-0", batch))
-            .unwrap();
+        self.runtime.block_on(self.client.append_batch("t-0", batch)).unwrap();
     }
 }
 
@@ -116,13 +112,9 @@ fn list_offset(raw: &mut Raw, isolation_level: i8, time: i64) -> i64 {
 fn the_last_records_are_counted_without_markers_and_aborted_or_open_transactions() {
     let brokers = Brokers::start(1, "");
     let mut writer = Writer::new(&brokers, 1);
-    for (values, end) in [
-        ("a b c", Commit),
-        ("x x x x x x x", Abort),
-        ("d", Commit),
-        ("x", Abort),
-        ("y", Begin),
-    ] {
+    for (values, end) in
+        [("a b c", Commit), ("x x x x x x x", Abort), ("d", Commit), ("x", Abort), ("y", Begin)]
+    {
         writer.step(Begin, 1);
         values.split(' ').for_each(|value| writer.write(1, value));
         writer.step(end, 1);
@@ -149,19 +141,10 @@ fn consumers_stop_at_the_stable_end_and_learn_which_transactions_aborted() {
         writer.write(producer, value);
     }
     writer.step(Abort, 1);
-    assert_eq!(
-        call(&mut raw, committed(0, 1 << 20)),
-        "2/4 [(1, 1)] 0:plain 1:a"
-    );
-    assert_eq!(
-        call(&mut raw, fetch("t", &[2], 1 << 20)),
-        "2/4 [] 2:b 3:abort1"
-    );
+    assert_eq!(call(&mut raw, committed(0, 1 << 20)), "2/4 [(1, 1)] 0:plain 1:a");
+    assert_eq!(call(&mut raw, fetch("t", &[2], 1 << 20)), "2/4 [] 2:b 3:abort1");
     for from in [2, 3] {
-        assert_eq!(
-            call(&mut raw, committed(from, 1).with_max_wait_ms(50)),
-            "2/4 [] "
-        );
+        assert_eq!(call(&mut raw, committed(from, 1).with_max_wait_ms(50)), "2/4 [] ");
     }
     assert_eq!([0, 1].map(|level| list_offset(&mut raw, level, -1)), [4, 2]);
 
@@ -181,24 +164,15 @@ fn consumers_stop_at_the_stable_end_and_learn_which_transactions_aborted() {
         writer.step(Abort, 1);
     }
     for (from, expected) in [(0, "[] 0:plain"), (4, "[] 4:commit2"), (9, "[(1, 9)] 9:c")] {
-        assert_eq!(
-            call(&mut raw, committed(from, 1)),
-            format!("45/45 {expected}")
-        );
+        assert_eq!(call(&mut raw, committed(from, 1)), format!("45/45 {expected}"));
     }
 
     // A trim can pass an open transaction, whose other records stay hidden.
     writer.step(Begin, 2);
     (0..2).for_each(|_| writer.write(2, "d"));
     brokers.fleet.run("log trim t-0 --before 46");
-    assert_eq!(
-        call(&mut raw, committed(46, 1).with_max_wait_ms(50)),
-        "46/47 [] "
-    );
-    assert_eq!(
-        [0, 1].map(|level| list_offset(&mut raw, level, 2000)),
-        [46, -1]
-    );
+    assert_eq!(call(&mut raw, committed(46, 1).with_max_wait_ms(50)), "46/47 [] ");
+    assert_eq!([0, 1].map(|level| list_offset(&mut raw, level, 2000)), [46, -1]);
     writer.step(Abort, 2);
     assert_eq!(call(&mut raw, committed(46, 1)), "48/48 [(2, 45)] 46:d");
 }
@@ -222,10 +196,7 @@ fn a_committed_read_does_not_visit_the_aborts_that_a_long_transaction_spans() {
                 let (token, counter) = (1, writer.counter);
                 (writer.client).transact(log, step, producer, 3, Ticket { token, counter })
             });
-            writer
-                .runtime
-                .block_on(futures_util::future::try_join_all(calls))
-                .unwrap();
+            writer.runtime.block_on(futures_util::future::try_join_all(calls)).unwrap();
         }
     }
     writer.step(Commit, 1);
@@ -240,10 +211,7 @@ fn a_committed_read_does_not_visit_the_aborts_that_a_long_transaction_spans() {
     let mut size = 0.0;
     eventually("the reads are counted", || {
         let metrics = scrape(&http).into_iter();
-        size = metrics
-            .filter(|it| it.0.starts_with("read_bytes_total"))
-            .map(|it| it.1)
-            .sum();
+        size = metrics.filter(|it| it.0.starts_with("read_bytes_total")).map(|it| it.1).sum();
         size >= 1e6
     });
     // A marker takes more than 200 bytes.
@@ -265,10 +233,7 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     fleet.feed("append t-0", "last\n");
     writer.step(Abort, 1);
     let output = feed(&mut fleet.command("read t-0"), b"");
-    assert!(
-        output.status.success() && output.stdout == b"first\n",
-        "{output:?}"
-    );
+    assert!(output.status.success() && output.stdout == b"first\n", "{output:?}");
     assert!(stderr(&output).contains("a transaction is open from offset 2"));
     assert_eq!(fleet.run("read t-0 --from 3"), "");
     assert_eq!((writer.read(0), writer.read(3)), (vec![0], vec![]));
@@ -279,10 +244,7 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     }
     assert_eq!(fleet.run("read t-0"), "first\ncommitted\nlast\n");
     assert_eq!(fleet.run("read t-0 --count 2"), "first\ncommitted\n");
-    assert_eq!(
-        fleet.json("read t-0 --from 1 --count 1")["text"],
-        "committed"
-    );
+    assert_eq!(fleet.json("read t-0 --from 1 --count 1")["text"], "committed");
     assert_eq!(writer.read(1), [2, 3]);
     let mut tail = writer.client.log("t-0").tail(1);
     assert_eq!(writer.runtime.block_on(tail.next()).unwrap().offset, 2);

@@ -23,10 +23,7 @@ fn noise(seed: u64, size: usize) -> String {
 }
 
 fn keyed(key: &str, value: &str) -> Record {
-    Record {
-        key: Some(Bytes::copy_from_slice(key.as_bytes())),
-        ..record(value.to_owned())
-    }
+    Record { key: Some(Bytes::copy_from_slice(key.as_bytes())), ..record(value.to_owned()) }
 }
 
 /// Returns the error code and the offset.
@@ -80,11 +77,7 @@ fn large_records_pass_through_every_feature() {
     assert_eq!(fleet.run("read copy-0"), "small\nwide\n".repeat(2));
 
     // The native setting is the topic's.
-    fleet.fails(
-        5,
-        "log create t-0 --max-record-size 25MiB",
-        "1 MiB to 24 MiB",
-    );
+    fleet.fails(5, "log create t-0 --max-record-size 25MiB", "1 MiB to 24 MiB");
     fleet.run("log create t-0 t-1 --max-record-size 24MiB");
     assert_eq!(settings(raw, "t")["max.message.bytes"], "25165824");
     let largest = noise(2, 24 << 20);
@@ -117,31 +110,21 @@ fn large_records_pass_through_every_feature() {
 
     // The kept log takes large records whether or not they compress.
     let compact = "-c cleanup.policy=compact -c max.compaction.lag.ms=1";
-    fleet.run(&format!(
-        "topic create c {compact} -c max.message.bytes=4000000"
-    ));
+    fleet.run(&format!("topic create c {compact} -c max.message.bytes=4000000"));
     assert_eq!(send(raw, "c", keyed("a", &row), 0), (0, 0));
     assert_eq!(send(raw, "c", keyed("b", &repeated), 3), (0, 1));
     let mut random = vec![0; 2 << 20];
     fastrand::Rng::with_seed(3).fill(&mut random);
-    let incompressible = Record {
-        value: Some(random.into()),
-        ..keyed("c", "")
-    };
+    let incompressible = Record { value: Some(random.into()), ..keyed("c", "") };
     assert_eq!(send(raw, "c", incompressible.clone(), 0), (0, 2));
     // This reader has the stub of the last record, which is then moved to the kept log.
     let runtime = runtime();
     let client = runtime.block_on(fleet.client());
     let id = client.log_id("c-0").unwrap();
-    let stub = runtime
-        .block_on(client.read_confirmed("c-0", id, ReadRequest::new(2, 1)))
-        .unwrap();
+    let stub = runtime.block_on(client.read_confirmed("c-0", id, ReadRequest::new(2, 1))).unwrap();
     assert!(stub.fragments().is_some());
     let line = json!({ "key": "a", "text": row[1..] });
-    fleet.feed(
-        "append c-0 --input json",
-        &format!("{line}\n{{\"key\":\"z\",\"text\":\"last\"}}"),
-    );
+    fleet.feed("append c-0 --input json", &format!("{line}\n{{\"key\":\"z\",\"text\":\"last\"}}"));
     eventually("the log is cleaned", || {
         values(raw, "c", &[0]) == [[Bytes::from(repeated.clone())]]
     });
@@ -174,10 +157,8 @@ fn large_records_pass_through_every_feature() {
 #[test]
 fn large_records_wait_for_the_upgrade_from_0_1_2() {
     let Some(old) = release("0.1.2") else { return };
-    let (mut fleet, broker) = (
-        Fleet::init_with(&old, 1, "--logs t-0 --shards 1"),
-        unused_address(),
-    );
+    let (mut fleet, broker) =
+        (Fleet::init_with(&old, 1, "--logs t-0 --shards 1"), unused_address());
     let raise = "log alter t-0 --max-record-size 2MiB";
     for binary in [&old, current()] {
         fleet.binary = binary.into();
@@ -188,16 +169,8 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
         }
         fleet.binary = current().into();
         fleet.fails(5, raise, "need feature level 3");
-        fleet.fails(
-            5,
-            "topic alter t -c max.message.bytes=2000000",
-            "need feature level 3",
-        );
-        fleet.fails(
-            2,
-            "append t-0 --count 1 --size 2MiB",
-            "use a --size of at most 1MiB",
-        );
+        fleet.fails(5, "topic alter t -c max.message.bytes=2000000", "need feature level 3");
+        fleet.fails(2, "append t-0 --count 1 --size 2MiB", "use a --size of at most 1MiB");
         if binary == old {
             fleet.kill("n1");
         }
@@ -205,10 +178,7 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
     fleet.run("topic alter wide --partitions 2");
     fleet.run("topic alter wide -c flush.ms=5");
     let (raw, wide) = (&mut Raw::connect(&broker), keyed(&noise(1, 70_000), "wide"));
-    assert_eq!(
-        send(raw, "t", wide.clone(), 0).0,
-        Code::MessageTooLarge.code()
-    );
+    assert_eq!(send(raw, "t", wide.clone(), 0).0, Code::MessageTooLarge.code());
     fleet.run("cluster upgrade");
     fleet.run(raise);
     assert_eq!(send(raw, "t", wide, 0), (0, 0));

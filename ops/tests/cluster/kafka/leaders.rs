@@ -90,21 +90,13 @@ fn read(raw: &mut Raw, request: &FetchRequest) -> PartitionData {
 fn replies_name_the_new_leader(racks: &Racks) {
     let (mut producer, mut consumer) = (racks.brokers.connect("n1"), racks.brokers.connect("n1"));
     let mut send = |version, sequence| {
-        let record = Record {
-            producer_id: 7,
-            producer_epoch: 0,
-            sequence,
-            ..record("a")
-        };
+        let record = Record { producer_id: 7, producer_epoch: 0, sequence, ..record("a") };
         producer.call(version, &produce("t", 0, record))
     };
     let mut request = racks.fetch(0, "");
     let old_epoch = racks.epoch("n1");
     request.topics[0].partitions[0].current_leader_epoch = old_epoch;
-    assert_eq!(
-        send(10, 0).responses[0].partition_responses[0].error_code,
-        0
-    );
+    assert_eq!(send(10, 0).responses[0].partition_responses[0].error_code, 0);
     assert_eq!(read(&mut consumer, &request).error_code, 0);
 
     racks.transfer("n2");
@@ -114,23 +106,15 @@ fn replies_name_the_new_leader(racks: &Racks) {
         read(&mut consumer, &request).error_code == Code::FencedLeaderEpoch.code()
     });
     let (response, leader) = (consumer.call(16, &request), racks.id("n2"));
-    let (hint, endpoint) = (
-        &response.responses[0].partitions[0].current_leader,
-        &response.node_endpoints[0],
-    );
+    let (hint, endpoint) =
+        (&response.responses[0].partitions[0].current_leader, &response.node_endpoints[0]);
     assert_eq!((hint.leader_id, hint.leader_epoch), (leader, epoch));
     assert_eq!(
-        (
-            endpoint.node_id,
-            format!("{}:{}", endpoint.host, endpoint.port)
-        ),
+        (endpoint.node_id, format!("{}:{}", endpoint.host, endpoint.port)),
         (leader, racks.brokers.addresses["n2"].clone())
     );
     // An older client could not follow the hint.
-    assert_eq!(
-        consumer.call(15, &request).responses[0].partitions[0].error_code,
-        0
-    );
+    assert_eq!(consumer.call(15, &request).responses[0].partitions[0].error_code, 0);
 
     let mut response = send(10, 0);
     eventually("the producer is refused", || {
@@ -142,10 +126,7 @@ fn replies_name_the_new_leader(racks: &Racks) {
     assert_eq!((hint.leader_id, hint.leader_epoch), (leader, epoch));
     assert_eq!(response.node_endpoints[0].port, endpoint.port);
     // One that stays is served.
-    assert_eq!(
-        send(10, 1).responses[0].partition_responses[0].base_offset,
-        1
-    );
+    assert_eq!(send(10, 1).responses[0].partition_responses[0].base_offset, 1);
     racks.transfer("n1");
 }
 
@@ -154,19 +135,13 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
     let (mut leader, mut follower) = (racks.brokers.connect("n1"), racks.brokers.connect("n3"));
     for rack in ["n1", "elsewhere"] {
         let found = read(&mut leader, &racks.fetch(0, rack));
-        assert_eq!(
-            (found.preferred_read_replica.0, records(&found).len()),
-            (-1, 2)
-        );
+        assert_eq!((found.preferred_read_replica.0, records(&found).len()), (-1, 2));
     }
     let mut request = racks.fetch(0, "n3");
     eventually("the consumer is sent to its rack", || {
         let found = read(&mut leader, &request);
-        (
-            found.preferred_read_replica,
-            records(&found).len(),
-            found.high_watermark,
-        ) == (racks.id("n3"), 0, 2)
+        (found.preferred_read_replica, records(&found).len(), found.high_watermark)
+            == (racks.id("n3"), 0, 2)
     });
     assert_eq!(records(&read(&mut follower, &request)).len(), 2);
     // Clients reset their offset only if the leader refuses it.
@@ -191,10 +166,7 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
         assert_eq!((found.error_code, found.high_watermark), (0, end));
     }
     request.topics[0].partitions[0].fetch_offset = 13;
-    assert_eq!(
-        read(&mut follower, &request).error_code,
-        Code::OffsetOutOfRange.code()
-    );
+    assert_eq!(read(&mut follower, &request).error_code, Code::OffsetOutOfRange.code());
 }
 
 /// librdkafka, without a group. The records that replace the lost ones reach beyond its position.
@@ -266,9 +238,7 @@ fn a_node_in_a_minority_serves_its_own_partitions_and_sends_clients_away() {
     let failure = |brokers: &Brokers| {
         let mut raw = brokers.connect(nodes[1]);
         raw.send(0, &ApiVersionsRequest::default());
-        raw.receive::<ApiVersionsRequest>(0)
-            .err()
-            .map(|it| it.kind())
+        raw.receive::<ApiVersionsRequest>(0).err().map(|it| it.kind())
     };
     eventually("it has nothing to serve", || failure(&brokers).is_some());
     assert_eq!(failure(&brokers), Some(ErrorKind::ConnectionReset));

@@ -16,10 +16,7 @@ const BUDGET: u64 = 384 << 20;
 fn cap_memory(brokers: &Brokers) {
     let node = &brokers.fleet.running["n1"];
     let limit = Some((node.memory_kib("VmData:") << 10) + BUDGET);
-    let limit = Rlimit {
-        current: limit,
-        maximum: limit,
-    };
+    let limit = Rlimit { current: limit, maximum: limit };
     prlimit(Some(pid_of(&node.0)), Resource::Data, limit).unwrap();
 }
 
@@ -51,10 +48,7 @@ fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_serv
         all.iter_mut().for_each(|it| it.send(12, &request));
         all
     };
-    let waiting = open(
-        20,
-        fetch("idle", &[0; 1000], 1 << 20).with_max_wait_ms(600_000),
-    );
+    let waiting = open(20, fetch("idle", &[0; 1000], 1 << 20).with_max_wait_ms(600_000));
     let slow = open(100, fetch("t", &[0; 12], 1 << 20));
     std::thread::scope(|scope| {
         // Together, these requests exceed the budget.
@@ -76,15 +70,8 @@ fn slow_consumers_large_requests_and_many_groups_fit_the_budget_and_are_all_serv
         }
     });
     let response = raw.call(12, &fetch("t", &[0; 12], 1 << 20));
-    let count: usize = response.responses[0]
-        .partitions
-        .iter()
-        .map(|it| records(it).len())
-        .sum();
-    assert!(
-        count > 4,
-        "the memory is free again, but the response has {count} records"
-    );
+    let count: usize = response.responses[0].partitions.iter().map(|it| records(it).len()).sum();
+    assert!(count > 4, "the memory is free again, but the response has {count} records");
 }
 
 #[test]
@@ -104,9 +91,7 @@ fn waiting_fetches_leave_memory_to_other_clients() {
     // These could fill the shares for records and for replies.
     let batching = fetch("t", &[0], 1 << 20).with_min_bytes(1 << 20);
     let mut padded = fetch("t", &[1], 1);
-    padded
-        .unknown_tagged_fields
-        .insert(99, vec![0; 4 << 20].into());
+    padded.unknown_tagged_fields.insert(99, vec![0; 4 << 20].into());
     let mut waiting = Vec::from_iter((0..100).map(|_| open(&batching)));
     waiting.extend((0..8).map(|_| open(&padded)));
     let mut last = open(&fetch("t", &[0], 1));

@@ -31,22 +31,16 @@ pub(crate) fn reassign(raw: &mut Raw, topic: &str, index: i32, to: Option<&[Brok
     let partition = ReassignablePartition::default()
         .with_partition_index(index)
         .with_replicas(to.map(Vec::from));
-    let topic = ReassignableTopic::default()
-        .with_name(text(topic))
-        .with_partitions(vec![partition]);
-    let response = raw.call(
-        0,
-        &AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]),
-    );
+    let topic =
+        ReassignableTopic::default().with_name(text(topic)).with_partitions(vec![partition]);
+    let response =
+        raw.call(0, &AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]));
     (response.responses.first()).map_or(response.error_code, |it| it.partitions[0].error_code)
 }
 
 /// All replicas of each moving partition, those that it gains, and those that it loses.
 pub(crate) fn reassignments(raw: &mut Raw) -> Vec<[Vec<BrokerId>; 3]> {
-    let response = raw.call(
-        0,
-        &ListPartitionReassignmentsRequest::default().with_topics(None),
-    );
+    let response = raw.call(0, &ListPartitionReassignmentsRequest::default().with_topics(None));
     let partitions = response.topics.into_iter().flat_map(|it| it.partitions);
     Vec::from_iter(partitions.map(|it| [it.replicas, it.adding_replicas, it.removing_replicas]))
 }
@@ -65,10 +59,7 @@ pub(super) fn create_on(raw: &mut Raw, topic: &str, partitions: &[&[BrokerId]]) 
     });
     request.topics[0].assignments = assignments.collect();
     let created = raw.call(7, &request).topics.remove(0);
-    assert_eq!(
-        (created.error_code, created.replication_factor),
-        (0, partitions[0].len() as i16)
-    );
+    assert_eq!((created.error_code, created.replication_factor), (0, partitions[0].len() as i16));
     assert_eq!(replicas(raw, topic), partitions);
 }
 
@@ -88,13 +79,8 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
     };
 
     assert_eq!(raw.create("two", 1, 2, &[]).replication_factor, 2);
-    let grown = CreatePartitionsTopic::default()
-        .with_name(text("two"))
-        .with_assignments(None);
-    raw.call(
-        3,
-        &CreatePartitionsRequest::default().with_topics(vec![grown.with_count(2)]),
-    );
+    let grown = CreatePartitionsTopic::default().with_name(text("two")).with_assignments(None);
+    raw.call(3, &CreatePartitionsRequest::default().with_topics(vec![grown.with_count(2)]));
     assert!(replicas(&mut raw, "two").iter().map(Vec::len).eq([2, 2]));
     assert_eq!(stored_count(&brokers, "two"), 3);
 
@@ -102,10 +88,7 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
     create_on(&mut raw, "one", &[&[b2]]);
     create_on(&mut raw, "t", &[&[b3, b1, b2], &[b2, b3, b1]]);
     eventually("the first replicas lead", || {
-        describe(&mut raw, "t")
-            .iter()
-            .map(|it| it.leader_id)
-            .eq([b3, b2])
+        describe(&mut raw, "t").iter().map(|it| it.leader_id).eq([b3, b2])
     });
     for topic in ["pair", "one", "t"] {
         assert_eq!(raw.produce(topic, 0, record("kept")).error_code, 0);
@@ -120,26 +103,15 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
     assert_eq!(reassign(&mut raw, "t", 1, Some(&[b2, b4, b1])), 0);
     let first = [vec![b4, b1, b2, b3], vec![b4], vec![b3]];
     let second = [vec![b2, b4, b1, b3], vec![b4], vec![b3]];
-    assert_eq!(
-        reassignments(&mut brokers.connect("n2")),
-        [first.clone(), second]
-    );
+    assert_eq!(reassignments(&mut brokers.connect("n2")), [first.clone(), second]);
     eventually("the replica that leaves is still in sync", || {
         describe(&mut raw, "t")[0].isr_nodes == [b1, b2, b3]
     });
     assert_eq!(reassign(&mut raw, "t", 1, None), 0);
-    assert_eq!(
-        reassign(&mut raw, "t", 1, None),
-        Code::NoReassignmentInProgress.code()
-    );
-    assert_eq!(
-        replicas(&mut raw, "t"),
-        [first[0].clone(), vec![b2, b3, b1]]
-    );
+    assert_eq!(reassign(&mut raw, "t", 1, None), Code::NoReassignmentInProgress.code());
+    assert_eq!(replicas(&mut raw, "t"), [first[0].clone(), vec![b2, b3, b1]]);
     assert_eq!(reassign(&mut raw, "one", 0, Some(&[b1, b3])), 0);
-    eventually("only the move to n4 is left", || {
-        reassignments(&mut raw) == [first.clone()]
-    });
+    eventually("only the move to n4 is left", || reassignments(&mut raw) == [first.clone()]);
     assert_eq!(replicas(&mut raw, "one"), [[b1, b3]]);
     assert_eq!(stored_count(&brokers, "one"), 3);
 
@@ -148,17 +120,13 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
     brokers.serve_args = format!("--http {http}");
     brokers.serve("n3");
     eventually("n3 is back", || std::net::TcpStream::connect(&http).is_ok());
-    eventually("it counts the move", || {
-        scrape(&http)["cluster_reassignments"] == 1.0
-    });
+    eventually("it counts the move", || scrape(&http)["cluster_reassignments"] == 1.0);
     brokers.serve_args.clear();
     brokers.serve("n4");
     eventually("it ends", || reassignments(&mut raw).is_empty());
     assert_eq!(replicas(&mut raw, "t"), [[b4, b1, b2], [b2, b3, b1]]);
     brokers.fleet.run("leader transfer t-1 --to n1 --yes");
-    let topic = TopicPartitions::default()
-        .with_topic(text("t"))
-        .with_partitions(vec![1]);
+    let topic = TopicPartitions::default().with_topic(text("t")).with_partitions(vec![1]);
     let election = ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]));
     eventually("the preferred leader is elected on request", || {
         let results = raw.call(2, &election).replica_election_results;
@@ -167,9 +135,6 @@ fn partitions_are_where_clients_put_them_and_move_with_their_records() {
     eventually("it leads", || describe(&mut raw, "t")[1].leader_id == b2);
     for topic in ["pair", "one", "t"] {
         let response = raw.call(12, &fetch(topic, &[0], 100));
-        assert_eq!(
-            records(&response.responses[0].partitions[0])[0].value,
-            Some("kept".into())
-        );
+        assert_eq!(records(&response.responses[0].partitions[0])[0].value, Some("kept".into()));
     }
 }

@@ -15,20 +15,13 @@ fn a_producer_that_the_log_does_not_know_starts_at_any_sequence() {
     let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
     for start in [0, 3] {
-        raw.call(
-            5,
-            &DeleteTopicsRequest::default().with_topic_names(vec![text("t")]),
-        );
+        raw.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![text("t")]));
         raw.create("t", 1, 1, &[]);
         (start..start + 3).for_each(|sequence| raw.send(9, &produce("t", 0, sequenced(sequence))));
         for offset in 0..3 {
             let result = raw.produced();
             assert_eq!(
-                (
-                    result.error_code,
-                    result.base_offset,
-                    result.log_start_offset
-                ),
+                (result.error_code, result.base_offset, result.log_start_offset),
                 (0, offset, 0)
             );
         }
@@ -54,54 +47,27 @@ fn topic_settings_limit_and_stamp_batches() {
         "small",
         2,
         1,
-        &[
-            ("max.message.bytes", "200"),
-            ("message.timestamp.after.max.ms", "0"),
-        ],
+        &[("max.message.bytes", "200"), ("message.timestamp.after.max.ms", "0")],
     );
-    let future = Record {
-        timestamp: i64::MAX,
-        ..record("x")
-    };
+    let future = Record { timestamp: i64::MAX, ..record("x") };
     let codes = [record("x"), record(vec![0; 200]), future]
         .map(|it| raw.produce("small", 1, it).error_code);
-    assert_eq!(
-        codes,
-        [
-            0,
-            Code::MessageTooLarge.code(),
-            Code::InvalidTimestamp.code()
-        ]
-    );
+    assert_eq!(codes, [0, Code::MessageTooLarge.code(), Code::InvalidTimestamp.code()]);
 
-    raw.create(
-        "stamped",
-        1,
-        1,
-        &[("message.timestamp.type", "LogAppendTime")],
-    );
+    raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
     let first = raw.produce("stamped", 0, sequenced(0)).log_append_time_ms;
     let mut times = vec![first];
     eventually("the broker's clock advances", || {
-        times.push(
-            raw.produce("stamped", 0, sequenced(times.len() as i32))
-                .log_append_time_ms,
-        );
+        times.push(raw.produce("stamped", 0, sequenced(times.len() as i32)).log_append_time_ms);
         times[times.len() - 1] > times[times.len() - 2]
     });
     // A retry gets a later time than its first copy, and is still recognised.
-    assert_eq!(
-        raw.produce("stamped", 0, sequenced(times.len() as i32 - 2))
-            .error_code,
-        0
-    );
+    assert_eq!(raw.produce("stamped", 0, sequenced(times.len() as i32 - 2)).error_code, 0);
     let stored =
         records(&raw.call(12, &fetch("stamped", &[0], 1 << 20)).responses[0].partitions[0]);
     assert!(
         first > 1_700_000_000_000
-            && stored
-                .iter()
-                .all(|it| it.timestamp_type == TimestampType::LogAppend)
+            && stored.iter().all(|it| it.timestamp_type == TimestampType::LogAppend)
     );
     let read = brokers.fleet.run("read stamped-0 -o json");
     let mut lines = read.lines().zip(&times);
@@ -111,13 +77,8 @@ fn topic_settings_limit_and_stamp_batches() {
 
 /// The partitions of `scratch` that are reported without a leader.
 fn leaderless(raw: &mut Raw) -> Vec<i32> {
-    let topics = raw
-        .call(12, &MetadataRequest::default().with_topics(None))
-        .topics;
-    let topic = topics
-        .iter()
-        .find(|it| it.name == Some(text("scratch")))
-        .unwrap();
+    let topics = raw.call(12, &MetadataRequest::default().with_topics(None)).topics;
+    let topic = topics.iter().find(|it| it.name == Some(text("scratch"))).unwrap();
     let partitions = topic.partitions.iter().filter(|it| it.leader_id == -1);
     partitions
         .inspect(|it| assert_eq!(it.error_code, Code::LeaderNotAvailable.code()))
@@ -183,10 +144,7 @@ fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
         for _ in 0..3 {
             let refusal = Code::try_from_code(raw.produced().error_code).unwrap();
             assert!(
-                matches!(
-                    refusal,
-                    Code::NotLeaderOrFollower | Code::NotEnoughReplicasAfterAppend
-                ),
+                matches!(refusal, Code::NotLeaderOrFollower | Code::NotEnoughReplicasAfterAppend),
                 "{refusal}"
             );
             assert_eq!(raw.produced().base_offset, round as i64);
@@ -202,12 +160,7 @@ fn a_partition_without_a_quorum_fails_and_leaves_the_others_alone() {
         });
     }
     assert_eq!(brokers.fleet.run("read orders-2"), "once\nonce\n");
-    assert!(
-        !brokers
-            .fleet
-            .run(&format!("read scratch-{lost}"))
-            .contains("refused")
-    );
+    assert!(!brokers.fleet.run(&format!("read scratch-{lost}")).contains("refused"));
 }
 
 #[test]
@@ -242,7 +195,5 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
     let refusal = raw.produce("t", 0, sequenced(0));
     assert_eq!(refusal.error_code, Code::NotLeaderOrFollower.code());
     (brokers.fleet).run(&format!("backup restore-log {location} t"));
-    eventually("the batch is stored", || {
-        raw.produce("t", 0, sequenced(0)).base_offset == 0
-    });
+    eventually("the batch is stored", || raw.produce("t", 0, sequenced(0)).base_offset == 0);
 }

@@ -24,10 +24,7 @@ pub(crate) fn has_clients() -> bool {
 
 #[track_caller]
 pub(super) fn kcat(brokers: &str, args: &str, stdin: &str) -> String {
-    succeed(
-        &mut command("timeout", &format!("120 kcat -q -m 60 -b {brokers} {args}")),
-        stdin,
-    )
+    succeed(&mut command("timeout", &format!("120 kcat -q -m 60 -b {brokers} {args}")), stdin)
 }
 
 impl Brokers {
@@ -43,43 +40,20 @@ impl Brokers {
 
     /// The node that coordinates the groups, or any node while there is none.
     fn coordinator(&self) -> String {
-        let holders = self
-            .fleet
-            .column("lease list --timeout 60s", "leases", "holder");
-        let position = self
-            .fleet
-            .members("id")
-            .iter()
-            .position(|id| holders.contains(id));
-        self.fleet.members("name")[position.unwrap_or(0)]
-            .as_str()
-            .unwrap()
-            .into()
+        let holders = self.fleet.column("lease list --timeout 60s", "leases", "holder");
+        let position = self.fleet.members("id").iter().position(|id| holders.contains(id));
+        self.fleet.members("name")[position.unwrap_or(0)].as_str().unwrap().into()
     }
 }
 
 #[test]
 fn dev_serves_kcat_and_survives_malformed_requests() {
     let (dir, port) = (tempdir(), reserve_ports());
-    let dev = Dev::start(
-        dir.path(),
-        &[
-            "--nodes",
-            "1",
-            "--kafka-port",
-            &port,
-            "--kafka-partitions",
-            "2",
-        ],
-    );
+    let dev =
+        Dev::start(dir.path(), &["--nodes", "1", "--kafka-port", &port, "--kafka-partitions", "2"]);
     let broker = format!("127.0.0.1:{port}");
     let huge_count = b"\0\0\0\x0e\0\x03\0\x01\0\0\0\x01\0\0\x7f\xff\xff\xff";
-    for request in [
-        &huge_count[..],
-        b"\x7f\xff\xff\xff",
-        b"\0\0\0\0",
-        b"GET / HTTP/1.1\r\n\r\n",
-    ] {
+    for request in [&huge_count[..], b"\x7f\xff\xff\xff", b"\0\0\0\0", b"GET / HTTP/1.1\r\n\r\n"] {
         let mut stream = TcpStream::connect(&broker).unwrap();
         stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         stream.write_all(request).unwrap();
@@ -90,10 +64,7 @@ fn dev_serves_kcat_and_survives_malformed_requests() {
         kcat(&broker, "-P -t new -p 1 -K:", "k:from kafka\n");
         dev.feed("append new-1", "native\n");
         assert_eq!(dev.run("read new-1"), "from kafka\nnative\n");
-        assert_eq!(
-            kcat(&broker, "-C -t new -e -f %o:%k:%s,", ""),
-            "0:k:from kafka,1::native,"
-        );
+        assert_eq!(kcat(&broker, "-C -t new -e -f %o:%k:%s,", ""), "0:k:from kafka,1::native,");
     }
 }
 
@@ -108,9 +79,7 @@ fn clients_produce_consume_and_administer_and_offsets_survive_a_restart() {
     }
     for name in ["n1", "n2"] {
         eventually("the metadata names the leader", || {
-            brokers
-                .fleet
-                .succeeds(&format!("leader transfer py-0 {name} --yes"));
+            brokers.fleet.succeeds(&format!("leader transfer py-0 {name} --yes"));
             let metadata: Value =
                 serde_json::from_str(&kcat(&brokers.list(), "-L -J -t py", "")).unwrap();
             let leader = &metadata["topics"][0]["partitions"][0]["leader"];
@@ -123,13 +92,8 @@ fn clients_produce_consume_and_administer_and_offsets_survive_a_restart() {
     }
     brokers.fleet.feed("append py-0", "x\ny\nz\n");
     assert_eq!(brokers.fleet.json("consumer describe py")["lag"], "3");
-    assert_eq!(
-        brokers.fleet.column("consumer list", "groups", "name"),
-        ["py"]
-    );
-    brokers
-        .fleet
-        .fails(5, "consumer describe typo", "no consumer group");
+    assert_eq!(brokers.fleet.column("consumer list", "groups", "name"), ["py"]);
+    brokers.fleet.fails(5, "consumer describe typo", "no consumer group");
     brokers.restart_all();
     assert_eq!(kcat(&brokers.list(), "-c 3 -G py py", ""), "x\ny\nz\n");
 }
@@ -142,9 +106,7 @@ fn no_record_is_lost_or_repeated_while_leaders_die_and_a_member_is_replaced() {
     }
     let count = setting("KAFKA_RECORDS", 100_000);
     let mut brokers = Brokers::start(3, "--kafka-initial-rebalance-delay 0");
-    brokers
-        .fleet
-        .run("log create load-0,load-1,load-2,load-3,load-4,load-5");
+    brokers.fleet.run("log create load-0,load-1,load-2,load-3,load-4,load-5");
     let mut clients = brokers.python("faults");
     clients.arg(count.to_string()).stdin(Stdio::piped());
     let (mut clients, mut lines) = Served::spawn(&mut clients);
@@ -157,9 +119,7 @@ fn no_record_is_lost_or_repeated_while_leaders_die_and_a_member_is_replaced() {
         let leader = brokers.fleet.json(&format!("log describe load-{round}"))["leader"]
             .as_str()
             .map(String::from);
-        let victim = leader
-            .filter(|_| round != 2)
-            .unwrap_or_else(|| brokers.coordinator());
+        let victim = leader.filter(|_| round != 2).unwrap_or_else(|| brokers.coordinator());
         resume();
         brokers.fleet.kill(&victim);
         brokers.serve(&victim);
@@ -171,10 +131,8 @@ fn no_record_is_lost_or_repeated_while_leaders_die_and_a_member_is_replaced() {
     brokers.fleet.destroy("n1");
     assert!(clients.0.wait().unwrap().success());
     for partition in 0..6 {
-        let expected: String = (partition..count)
-            .step_by(6)
-            .map(|number| format!("{number}\n"))
-            .collect();
+        let expected: String =
+            (partition..count).step_by(6).map(|number| format!("{number}\n")).collect();
         assert!(
             brokers.fleet.run(&format!("read load-{partition}")) == expected,
             "partition {partition} differs"

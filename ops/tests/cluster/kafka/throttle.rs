@@ -19,15 +19,8 @@ async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or
     let metric = |name: &str| scrape(&http)[&format!("kafka_{name}")];
     let admin = brokers.fleet.client().await;
     let set = async |id: &str, direction, rate| {
-        let entity = Entity {
-            user: Selector::Absent,
-            client: Selector::Named(id.into()),
-        };
-        let change = AccessChange::SetQuota {
-            entity,
-            direction,
-            rate,
-        };
+        let entity = Entity { user: Selector::Absent, client: Selector::Named(id.into()) };
+        let change = AccessChange::SetQuota { entity, direction, rate };
         admin.apply(&Change::Access(vec![change])).await.unwrap();
     };
     // They are on different threads.
@@ -66,10 +59,7 @@ async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or
                 && metric("memory_bytes{for=\"requests\"}") == 0.0
         });
         set("test", Direction::Produce, release).await;
-        assert_eq!(
-            [first.produced(), second.produced()].map(|it| it.error_code),
-            [0, 0]
-        );
+        assert_eq!([first.produced(), second.produced()].map(|it| it.error_code), [0, 0]);
     }
     assert!(metric("throttle_seconds_total{direction=\"produce\"}") >= 10.0);
 
@@ -107,13 +97,7 @@ async fn a_client_in_debt_is_answered_and_then_held_until_its_quota_is_raised_or
     let response = first.receive::<FetchRequest>(12).unwrap();
     assert!(!response.responses.is_empty() && response.throttle_time_ms == 0);
 
-    assert!(
-        mixed
-            .receive::<ProduceRequest>(12)
-            .unwrap()
-            .throttle_time_ms
-            > 4_900_000
-    );
+    assert!(mixed.receive::<ProduceRequest>(12).unwrap().throttle_time_ms > 4_900_000);
     // However long it was held, a batch must not overtake one that has failed.
     set("test", Direction::Produce, None).await;
     assert_eq!(mixed.produced().error_code, Code::NotEnoughReplicas.code());
@@ -132,17 +116,11 @@ async fn a_held_request_is_dropped_once_its_client_has_left() {
     let set = async |rate| {
         let (user, client) = (Selector::Absent, Selector::Default);
         let (entity, direction) = (Entity { user, client }, Direction::Produce);
-        let change = AccessChange::SetQuota {
-            entity,
-            direction,
-            rate,
-        };
+        let change = AccessChange::SetQuota { entity, direction, rate };
         admin.apply(&Change::Access(vec![change])).await.unwrap();
     };
     let await_held = |count| {
-        eventually("so many are held", || {
-            scrape(&http)["kafka_throttled_connections"] == count
-        })
+        eventually("so many are held", || scrape(&http)["kafka_throttled_connections"] == count)
     };
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);

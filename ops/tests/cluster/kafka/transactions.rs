@@ -64,9 +64,8 @@ impl Brokers {
 
     /// Waits until no transaction may change the offset of the group `g`.
     fn stable_offset(&self) -> i64 {
-        let topic = OffsetFetchRequestTopic::default()
-            .with_name(text("t"))
-            .with_partition_indexes(vec![0]);
+        let topic =
+            OffsetFetchRequestTopic::default().with_name(text("t")).with_partition_indexes(vec![0]);
         let request = OffsetFetchRequest::default()
             .with_group_id(text("g"))
             .with_require_stable(true)
@@ -174,9 +173,7 @@ impl Producer {
             };
             let request =
                 produce("t", partition, record).with_transactional_id(Some(text(self.id)));
-            brokers.ask(9, &request, |it| {
-                it.responses[0].partition_responses[0].error_code
-            })?;
+            brokers.ask(9, &request, |it| it.responses[0].partition_responses[0].error_code)?;
         }
         self.sequence += 1;
         Ok(())
@@ -200,10 +197,7 @@ impl Producer {
             .with_producer_epoch(self.epoch)
             .with_group_id(text("g"))
             .with_topics(vec![topic]);
-        (brokers.ask(version, &request, |it| {
-            it.topics[0].partitions[0].error_code
-        }))
-        .map(drop)
+        (brokers.ask(version, &request, |it| it.topics[0].partitions[0].error_code)).map(drop)
     }
 
     fn end_request(&self, commits: bool) -> EndTxnRequest {
@@ -244,9 +238,7 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
     replaced.begin(&brokers, "replaced", 9);
     open.begin(&brokers, "open", 2);
     let seek = "consumer seek g --topic t --to start";
-    brokers
-        .fleet
-        .fails(5, seek, "offsets in an open transaction");
+    brokers.fleet.fails(5, seek, "offsets in an open transaction");
     ending.begin(&brokers, "ending", 1);
     Producer::new(&brokers, "abandoned", 5000).add(&brokers);
 
@@ -270,9 +262,7 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
     next.begin(&brokers, "next", 3);
     open.begin(&brokers, "aborted", 9);
     let leader = &ending.coordinator;
-    brokers
-        .fleet
-        .run(&format!("leader transfer t-0 {leader} --yes"));
+    brokers.fleet.run(&format!("leader transfer t-0 {leader} --yes"));
     brokers.fleet.kill(leader);
     assert_eq!(next.end(&brokers, true), Ok(()));
     assert_eq!(open.end(&brokers, false), Ok(()));

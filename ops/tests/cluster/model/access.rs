@@ -27,13 +27,7 @@ fn read(fleet: &Fleet) -> State {
         ("users", "/name", "/grants/0/prefix", "\"a\"", "grant"),
         ("users", "/name", "/has_password", "true", "password"),
         ("acls", "/user", "/operation", "\"write\"", "ACL"),
-        (
-            "quotas",
-            "/user/name",
-            "/bytes_per_second",
-            "\"7\"",
-            "quota",
-        ),
+        ("quotas", "/user/name", "/bytes_per_second", "\"7\"", "quota"),
     ] {
         let value = serde_json::from_str(value).ok();
         let items = list[part]
@@ -46,11 +40,7 @@ fn read(fleet: &Fleet) -> State {
     if fleet.binary == ringwood_testing::current() {
         let revoked = fleet.column("cert list --timeout 60s", "certificates", "id");
         let user = |id: &str| format!("u{}", &id[31..]);
-        state.extend(
-            revoked
-                .iter()
-                .map(|it| (user(it.as_str().unwrap()), "certificate")),
-        );
+        state.extend(revoked.iter().map(|it| (user(it.as_str().unwrap()), "certificate")));
     }
     state
 }
@@ -76,10 +66,7 @@ fn change(user: String, what: &str, is_set: bool) -> Change {
         "ACL" if is_set => AccessChange::AddAcl(acl),
         "ACL" => AccessChange::RemoveAcl(acl),
         "quota" => AccessChange::SetQuota {
-            entity: Entity {
-                user: Selector::Named(user),
-                client: Selector::Default,
-            },
+            entity: Entity { user: Selector::Named(user), client: Selector::Default },
             direction: Direction::Fetch,
             rate: is_set.then_some(7),
         },
@@ -115,11 +102,7 @@ impl Access {
             .into_iter()
             .take(if is_upgraded { 5 } else { 1 })
         {
-            let has_level_4 = || {
-                runtime
-                    .block_on(client.level())
-                    .is_ok_and(|it| it >= Level::V4)
-            };
+            let has_level_4 = || runtime.block_on(client.level()).is_ok_and(|it| it >= Level::V4);
             if what == "certificate" && !has_level_4() {
                 continue;
             }
@@ -129,28 +112,17 @@ impl Access {
                 || matches!(what, "grant" | "certificate")
                 || !state.remove(&item);
             let change = change(item.0, what, is_set);
-            eventually("the user is changed", || {
-                runtime.block_on(client.apply(&change)).is_ok()
-            });
+            eventually("the user is changed", || runtime.block_on(client.apply(&change)).is_ok());
             self.0.push((state, began..Instant::now()));
         }
     }
 
     /// Checks that a cluster has a state that was current during `time`, and returns its model.
     pub(super) fn check(&self, fleet: &Fleet, time: Range<Instant>) -> Self {
-        let first = self
-            .0
-            .iter()
-            .rposition(|it| it.1.end <= time.start)
-            .unwrap();
-        let possible = self.0[first..]
-            .iter()
-            .take_while(|it| it.1.start <= time.end);
+        let first = self.0.iter().rposition(|it| it.1.end <= time.start).unwrap();
+        let possible = self.0[first..].iter().take_while(|it| it.1.start <= time.end);
         let (possible, state) = (Vec::from_iter(possible.map(|it| &it.0)), read(fleet));
-        assert!(
-            possible.contains(&&state),
-            "the users are {state:?}, not one of {possible:?}"
-        );
+        assert!(possible.contains(&&state), "the users are {state:?}, not one of {possible:?}");
         Self::new(state)
     }
 }

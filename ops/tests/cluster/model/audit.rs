@@ -29,27 +29,16 @@ pub(super) fn read_all(
     let end = session.runtime.block_on(session.client.end_offset(log));
     let end = end.map_err(|it| it.to_string())?;
     let known_end = lock(reference).log(log).end();
-    assert!(
-        end >= known_end,
-        "{log} ends at {end}, and had reached {known_end}"
-    );
-    let (mut tail, mut offsets) = (
-        session.client.cursor(log, 0, Isolation::Committed),
-        Vec::new(),
-    );
+    assert!(end >= known_end, "{log} ends at {end}, and had reached {known_end}");
+    let (mut tail, mut offsets) = (session.client.cursor(log, 0, Isolation::Committed), Vec::new());
     let mut idle_count = 0;
     while tail.offset() < end {
         let from = tail.offset();
-        offsets.extend(
-            session
-                .read(reader, reference, log, &mut tail)
-                .map_err(|it| it.to_string())?,
-        );
+        offsets
+            .extend(session.read(reader, reference, log, &mut tail).map_err(|it| it.to_string())?);
         idle_count = (idle_count + 1) * u32::from(tail.offset() == from);
         if idle_count > 6 {
-            return Err(format!(
-                "the stable end of {log} stays at {from}, below its end {end}"
-            ));
+            return Err(format!("the stable end of {log} stays at {from}, below its end {end}"));
         }
     }
     Ok(offsets)
@@ -64,25 +53,14 @@ pub(super) fn check_settled(
     let log = &reference.logs[name];
     let (settings, present) = (log.settings(), || offsets.iter().map(|it| &log.records[it]));
     if settings.age_limit().is_some() && !offsets.is_empty() {
-        return Err(format!(
-            "{name} still has expired records, from offset {}",
-            offsets[0]
-        ));
+        return Err(format!("{name} still has expired records, from offset {}", offsets[0]));
     }
     let size: u64 = present().map(|it| it.record.noise as u64).sum();
     // Segments from before a limit are larger.
-    let is_limited = log
-        .periods
-        .iter()
-        .all(|it| it.settings.compacts || it.settings.size_limit().is_some());
-    let excess_max = settings
-        .tiering
-        .map_or(COMPACTED_SEGMENT_SIZE, |_| 2 * OBJECT_SIZE as u64);
-    if is_limited
-        && settings
-            .size_limit()
-            .is_some_and(|it| size > it + excess_max)
-    {
+    let is_limited =
+        log.periods.iter().all(|it| it.settings.compacts || it.settings.size_limit().is_some());
+    let excess_max = settings.tiering.map_or(COMPACTED_SEGMENT_SIZE, |_| 2 * OBJECT_SIZE as u64);
+    if is_limited && settings.size_limit().is_some_and(|it| size > it + excess_max) {
         return Err(format!("{name} still has {size} bytes"));
     }
     if !settings.compacts {
@@ -114,12 +92,8 @@ pub(super) fn check_disks(
         // Aborted records stay.
         false => (log.records.values()).map(|it| it.size_max).sum(),
     };
-    let size_max = 2 * live_size
-        + 2 * if is_compacted {
-            COMPACTED_SEGMENT_SIZE
-        } else {
-            SEGMENT_SIZE
-        };
+    let size_max =
+        2 * live_size + 2 * if is_compacted { COMPACTED_SEGMENT_SIZE } else { SEGMENT_SIZE };
     let groups = [name, &kept_name(name)].map(|it| session.client.log_id(it));
     for node in fleet.running.keys() {
         let folders = groups.iter().flatten().map(|it| format!("log-{}", it.0));

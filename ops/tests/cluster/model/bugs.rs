@@ -10,27 +10,14 @@ const SEEDS: [u64; 3] = [0, 1, 2];
 /// Each bug, with the failures that it can cause. Any other failure does not count.
 const BUGS: [(Bug, &[&str]); 7] = [
     (Bug::FetchSkipsBatch, &["is missing", "torn transaction"]),
-    (
-        Bug::FetchOmitsEarlierAbort,
-        &["was read, but not committed", "torn transaction"],
-    ),
+    (Bug::FetchOmitsEarlierAbort, &["was read, but not committed", "torn transaction"]),
     (Bug::OffsetCommitDropped, &["after a commit of"]),
-    (
-        Bug::AbortedOffsetsCommitted,
-        &["the last offset sent in a committed transaction"],
-    ),
-    (
-        Bug::CleanerDropsLastKept,
-        &["is missing", "torn transaction"],
-    ),
+    (Bug::AbortedOffsetsCommitted, &["the last offset sent in a committed transaction"]),
+    (Bug::CleanerDropsLastKept, &["is missing", "torn transaction"]),
     (Bug::ArchiveExpiresNeededObject, &["starts at"]),
     (
         Bug::RestoreCommitsOpenTransactions,
-        &[
-            "was read, but not committed",
-            "torn transaction",
-            "tears its transaction",
-        ],
+        &["was read, but not committed", "torn transaction", "tears its transaction"],
     ),
 ];
 

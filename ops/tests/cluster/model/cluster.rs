@@ -37,15 +37,9 @@ impl Cluster {
         let args = format!("--logs fenced --shards {}", mix.shards);
         let init = || Fleet::init_with(&old.clone().unwrap_or_else(binary), NODES.len(), &args);
         let size = (300 + 256 * u64::from(mix.shards)) << 20;
-        let mounted = (mix.full_disks)
-            .then(|| Mounted::new(init(), &NODES, size))
-            .flatten();
+        let mounted = (mix.full_disks).then(|| Mounted::new(init(), &NODES, size)).flatten();
         mix.full_disks = mounted.is_some();
-        Self::of(
-            mounted.unwrap_or_else(|| Mounted::new(init(), &[], 0).unwrap()),
-            brokers,
-            mix.bug,
-        )
+        Self::of(mounted.unwrap_or_else(|| Mounted::new(init(), &[], 0).unwrap()), brokers, mix.bug)
     }
 
     /// Restores a backup, and starts its nodes.
@@ -62,11 +56,7 @@ impl Cluster {
 
     fn of(nodes: Mounted, brokers: &[String], bug: Option<Bug>) -> Self {
         let brokers = brokers.into();
-        let mut it = Self {
-            nodes,
-            brokers,
-            bug,
-        };
+        let mut it = Self { nodes, brokers, bug };
         for name in Vec::from_iter(it.fleet().addresses.keys().cloned()) {
             it.serve(&name);
         }

@@ -52,10 +52,7 @@ fn advance(
                 assert!(is_cut, "{log}: the consumer is sent from {from} to {end}");
                 return Ok(0..end);
             }
-            assert!(
-                data.high_watermark >= from as i64,
-                "{log}: the end is below {from}"
-            );
+            assert!(data.high_watermark >= from as i64, "{log}: the end is below {from}");
             if let Some((epoch, bytes)) =
                 epoch.zip(data.records.as_ref().and_then(|it| it.get(12..16)))
             {
@@ -65,15 +62,11 @@ fn advance(
         }
         Err(code) => assert_eq!(code, Code::OffsetOutOfRange, "a fetch of {log}"),
     }
-    let earliest = ListOffsetsPartition::default()
-        .with_partition_index(partition)
-        .with_timestamp(-2);
-    let topic = ListOffsetsTopic::default()
-        .with_name(text(topic))
-        .with_partitions(vec![earliest]);
-    let request = ListOffsetsRequest::default()
-        .with_replica_id((-1).into())
-        .with_topics(vec![topic]);
+    let earliest =
+        ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(-2);
+    let topic = ListOffsetsTopic::default().with_name(text(topic)).with_partitions(vec![earliest]);
+    let request =
+        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
     let response = broker.call(7, &request, |it| it.topics[0].partitions[0].error_code)?;
     let start = response.unwrap().topics[0].partitions[0].offset as u64;
     world.reference().check_start(log, start);
@@ -113,11 +106,7 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
         })
     };
     while world.reads() {
-        step(
-            rng.usize(..LOGS.len()),
-            pick(&mut rng, &[1000, 1 << 20]),
-            rng.u8(..40) == 0,
-        );
+        step(rng.usize(..LOGS.len()), pick(&mut rng, &[1000, 1 << 20]), rng.u8(..40) == 0);
         std::thread::sleep(Duration::from_millis(30));
     }
     for (at, log) in LOGS.into_iter().enumerate() {
@@ -157,10 +146,7 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
                 let data = &topic.partitions[0];
                 assert_eq!((&**topic.topic, data.partition_index), partition_of(log));
                 *from = if data.error_code == 0 {
-                    assert!(
-                        data.high_watermark >= *from as i64,
-                        "{log}: the end is below {from}"
-                    );
+                    assert!(data.high_watermark >= *from as i64, "{log}: the end is below {from}");
                     check_fetched(world, Reader::Wide, log, *from, data, began)
                 } else {
                     advance(world, &mut other, log, *from, 1, Some(&mut -1))?.end
@@ -319,15 +305,9 @@ impl Monitor {
             let (found, next) =
                 commits(&response.unwrap().responses[0].partitions[0], self.position);
             if std::mem::replace(&mut self.position, next) == next {
-                return Err(format!(
-                    "__consumer_offsets ends with {}, not {offset}",
-                    self.offset
-                ));
+                return Err(format!("__consumer_offsets ends with {}, not {offset}", self.offset));
             }
-            self.offset = found
-                .iter()
-                .rfind(|it| it.0 == GROUP)
-                .map_or(self.offset, |it| it.1);
+            self.offset = found.iter().rfind(|it| it.0 == GROUP).map_or(self.offset, |it| it.1);
         }
         Ok(())
     }
@@ -358,10 +338,8 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
             }
             // It changes between the two protocols. Each join replaces its earlier self.
             if rng.u8(..20) == 0 && world.has_level_3() {
-                member.consumer_id = member
-                    .consumer_id
-                    .take()
-                    .xor(Some(format!("member-{}", rng.u64(..))));
+                member.consumer_id =
+                    member.consumer_id.take().xor(Some(format!("member-{}", rng.u64(..))));
                 member.generation = None;
             }
             position = position.filter(|_| member.generation.is_some());

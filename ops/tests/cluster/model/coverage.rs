@@ -105,10 +105,9 @@ impl Counts {
         ]);
         let member = mix.groups.then_some(Reader::Member);
         for reader in [Reader::Native, Reader::Consumer].into_iter().chain(member) {
-            for (count, min) in [
-                (Count::WholeLogs(reader), LOGS.len()),
-                (Count::Batches(reader), BATCH_COUNT_MIN),
-            ] {
+            for (count, min) in
+                [(Count::WholeLogs(reader), LOGS.len()), (Count::Batches(reader), BATCH_COUNT_MIN)]
+            {
                 missing.extend((self.get(count) < min).then_some(count));
             }
             missing.extend(self.missing_of([

@@ -28,12 +28,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn small(key: u32) -> Self {
-        Self {
-            key,
-            size: Some(1),
-            noise: 1,
-            seed: 0,
-        }
+        Self { key, size: Some(1), noise: 1, seed: 0 }
     }
 
     pub(super) fn large(key: u32) -> Self {
@@ -41,10 +36,7 @@ impl Record {
     }
 
     pub(super) fn of_size(key: u32, size: usize) -> Self {
-        Self {
-            size: Some(size),
-            ..Self::small(key)
-        }
+        Self { size: Some(size), ..Self::small(key) }
     }
 
     /// Whether it spans several blocks.

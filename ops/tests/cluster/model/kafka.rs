@@ -41,12 +41,7 @@ pub(super) fn partition_of(log: &str) -> (&str, i32) {
 impl<'a> Connection<'a> {
     pub(super) fn new(world: &'a World, broker: usize) -> Self {
         let (raw, session) = (None, None);
-        Self {
-            world,
-            raw,
-            broker,
-            session,
-        }
+        Self { world, raw, broker, session }
     }
 
     /// Each node is in the rack of its name.
@@ -107,19 +102,12 @@ impl<'a> Connection<'a> {
         let first = |it: &FetchResponse| Some(it.responses.first()?.partitions[0].clone());
         let error_code = |it: &FetchResponse| first(it).map_or(it.error_code, |it| it.error_code);
         Ok(self.call(12, &request, error_code)?.map(|response| {
-            let data = first(&response)
-                .or(known)
-                .expect("a new partition is listed");
+            let data = first(&response).or(known).expect("a new partition is listed");
             let mut told = PartitionData::default().with_high_watermark(data.high_watermark);
             told.last_stable_offset = data.last_stable_offset;
             told.log_start_offset = data.log_start_offset;
             let (id, epoch) = (response.session_id, request.session_epoch + 1);
-            self.session = (id != 0).then_some(Session {
-                id,
-                epoch,
-                asked,
-                told,
-            });
+            self.session = (id != 0).then_some(Session { id, epoch, asked, told });
             data
         }))
     }
@@ -158,15 +146,10 @@ pub(super) fn check_fetched(
         let size = 12 + (&rest[8..]).get_u32() as usize;
         let batch = decompress(rest.split_to(size));
         let end = (&batch[..]).get_u64() + u64::from((&batch[ATTRIBUTES_AT + 2..]).get_u32()) + 1;
-        for it in RecordBatchDecoder::decode(&mut batch.clone())
-            .unwrap()
-            .records
-        {
+        for it in RecordBatchDecoder::decode(&mut batch.clone()).unwrap().records {
             let began_at =
                 |first: i64, producer: i64| producer == it.producer_id && first <= it.offset;
-            let is_aborted = aborted
-                .iter()
-                .any(|it| began_at(it.first_offset, it.producer_id.0));
+            let is_aborted = aborted.iter().any(|it| began_at(it.first_offset, it.producer_id.0));
             if it.control {
                 aborted.retain(|it| !began_at(it.first_offset, it.producer_id.0));
             } else if it.offset as u64 >= from && !(it.transactional && is_aborted) {
@@ -180,9 +163,7 @@ pub(super) fn check_fetched(
         }
         next = next.max(end);
     }
-    world
-        .reference()
-        .check_read(reader, log, from..next, &read, began);
+    world.reference().check_read(reader, log, from..next, &read, began);
     next
 }
 

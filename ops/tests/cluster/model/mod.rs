@@ -40,13 +40,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The cleaner has a low priority, so on a busy machine it needs longer than other waits.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);
 /// The topics and their partitions. Groups use the first, so it is never deleted.
-const TOPICS: [(&str, &[&str]); 5] = [
-    ("a", &["a-0"]),
-    ("b", &["b-0", "b-1"]),
-    ("c", &["c-0"]),
-    WHOLE,
-    COMPACTED,
-];
+const TOPICS: [(&str, &[&str]); 5] =
+    [("a", &["a-0"]), ("b", &["b-0", "b-1"]), ("c", &["c-0"]), WHOLE, COMPACTED];
 /// The topics that are trimmed and get random settings. They may have few records left for a reader.
 const CHANGING: &[(&str, &[&str])] = TOPICS.split_at(3).0;
 /// It keeps all records, so no rule excuses a gap. With tiering, they leave the disks at once.
@@ -178,10 +173,7 @@ impl World {
     fn read_to_end(&self, log: &str, mut read: impl FnMut() -> u64) {
         let (end, began) = (self.reference().log(log).end(), Instant::now());
         while read() < end {
-            assert!(
-                began.elapsed() < PROGRESS_TIMEOUT,
-                "it does not reach the end of {log}"
-            );
+            assert!(began.elapsed() < PROGRESS_TIMEOUT, "it does not reach the end of {log}");
         }
     }
 
@@ -216,10 +208,9 @@ impl World {
         loop {
             match self.attempt(&mut attempt) {
                 Ok(result) => return result,
-                Err(cause) => assert!(
-                    began.elapsed() < PROGRESS_TIMEOUT,
-                    "{what} makes no progress: {cause}"
-                ),
+                Err(cause) => {
+                    assert!(began.elapsed() < PROGRESS_TIMEOUT, "{what} makes no progress: {cause}")
+                }
             }
             std::thread::sleep(Duration::from_millis(30));
         }
@@ -277,25 +268,13 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Failure> {
     let writers: [(_, Actor, _); 5] = [
         ("native writer", native::write, true),
         ("Kafka producer", producers::produce, true),
-        (
-            "transactional producers",
-            producers::transact,
-            mix.transactions,
-        ),
-        (
-            "more transactional producers",
-            producers::transact_briefly,
-            mix.transactions,
-        ),
+        ("transactional producers", producers::transact, mix.transactions),
+        ("more transactional producers", producers::transact_briefly, mix.transactions),
         ("lease holders", native::hold_leases, mix.leases),
     ];
     let readers: [(_, Actor, _); 5] = [
         ("native reader", native::read, true),
-        (
-            "other native reader",
-            |world, rng| drop(native::follow(world, rng)),
-            true,
-        ),
+        ("other native reader", |world, rng| drop(native::follow(world, rng)), true),
         ("Kafka consumer", consumers::consume, true),
         ("group member", consumers::consume_in_group, mix.groups),
         ("wide Kafka consumer", consumers::consume_widely, true),

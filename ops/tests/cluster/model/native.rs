@@ -34,25 +34,15 @@ impl Session {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
         let builder = Client::builder().endpoints(endpoints);
-        let client = runtime.block_on(
-            builder
-                .append_timeout(TIMEOUT)
-                .request_timeout(TIMEOUT)
-                .connect(),
-        );
+        let client =
+            runtime.block_on(builder.append_timeout(TIMEOUT).request_timeout(TIMEOUT).connect());
         let client = client.map_err(|it| it.to_string())?;
         (runtime.block_on(client.refresh())).map_err(|it| it.to_string())?;
-        Ok(Self {
-            client,
-            era,
-            runtime,
-        })
+        Ok(Self { client, era, runtime })
     }
 
     fn new(world: &World) -> Self {
-        world.persist("connecting", |era| {
-            Self::connect(lock(&world.endpoints).clone(), era)
-        })
+        world.persist("connecting", |era| Self::connect(lock(&world.endpoints).clone(), era))
     }
 
     /// After a failure that a restore or a deleted topic explains, the program starts again.
@@ -80,15 +70,11 @@ impl Session {
         log: &str,
         batches: Vec<Vec<Record>>,
     ) -> Vec<Arc<reference::Batch>> {
-        let batches = batches
-            .into_iter()
-            .map(|it| world.reference().send(log, it, None));
+        let batches = batches.into_iter().map(|it| world.reference().send(log, it, None));
         let batches = Vec::from_iter(batches);
         let mut pending = Vec::from_iter(batches.iter().map(|it| (it, request_for(it))));
         world.persist("an append", |era| {
-            let appends = pending
-                .iter()
-                .map(|it| self.client.append_batch(log, it.1.clone()));
+            let appends = pending.iter().map(|it| self.client.append_batch(log, it.1.clone()));
             let results = self.runtime.block_on(async { join_all(appends).await });
             let mut failure = None;
             for ((batch, request), result) in std::mem::take(&mut pending).into_iter().zip(results)
@@ -144,9 +130,7 @@ impl Session {
 
 fn request_for(batch: &reference::Batch) -> Batch {
     let messages = batch.records.iter().enumerate().map(|(at, it)| {
-        let mut message = Message::default()
-            .with_key(it.key())
-            .with_timestamp(batch.timestamp(at));
+        let mut message = Message::default().with_key(it.key()).with_timestamp(batch.timestamp(at));
         message.value = it.value();
         message
     });
@@ -160,10 +144,7 @@ pub(super) fn write(world: &World, mut rng: Rng) {
         if rng.u8(..12) == 0 {
             log = pick(&mut rng, &LOGS);
         }
-        rest_after(
-            world,
-            &session.append(world, log, shape.batch(&mut rng, world.mix.large)),
-        );
+        rest_after(world, &session.append(world, log, shape.batch(&mut rng, world.mix.large)));
     }
     // However little a slow machine has written so far, the readers get enough to check.
     for _ in 0..BATCH_COUNT_MIN.div_ceil(BURST_COUNT) {
@@ -235,16 +216,11 @@ pub(super) fn hold_leases(world: &World, _: Rng) {
             session.renew(world, era)?;
             let (client, holder) = (&session.client, format!("holder-{holder}"));
             session.runtime.block_on(async {
-                let acquired = client
-                    .acquire_unmanaged_lease("lease", &holder, TIMEOUT)
-                    .await;
+                let acquired = client.acquire_unmanaged_lease("lease", &holder, TIMEOUT).await;
                 let token = acquired.map_err(|it| it.to_string())?.token;
                 assert!(token > last, "token {token} follows token {last}");
                 let append = async |token| {
-                    (client
-                        .with_token(token)
-                        .append_batch("fenced", Batch::new([""])))
-                    .await
+                    (client.with_token(token).append_batch("fenced", Batch::new([""]))).await
                 };
                 append(token).await.map_err(|it| it.to_string())?;
                 match append(last.max(1).min(token - 1)).await {

@@ -86,11 +86,7 @@ impl<'a> Operator<'a> {
                 return;
             }
             world.note(format_args!("  exit code {:?}", output.status.code()));
-            assert!(
-                began.elapsed() < HANG_TIMEOUT,
-                "{args}: {}",
-                stderr(&output)
-            );
+            assert!(began.elapsed() < HANG_TIMEOUT, "{args}: {}", stderr(&output));
             self.heal();
         }
     }
@@ -115,8 +111,7 @@ impl<'a> Operator<'a> {
             self.set_archive();
             settings = settings.tiered(&mut self.rng);
         }
-        self.world
-            .note(format_args!("create {topic} with {settings:?}"));
+        self.world.note(format_args!("create {topic} with {settings:?}"));
         for log in logs {
             (self.world.reference().logs).insert((*log).into(), Log::new(settings));
         }
@@ -125,11 +120,7 @@ impl<'a> Operator<'a> {
             "-c segment.bytes={} -c segment.ms=1000",
             pick(&mut self.rng, &[50_000, 1 << 20])
         );
-        let size_max = if self.world.mix.large {
-            LARGE_SIZE_MAX
-        } else {
-            1_048_588
-        };
+        let size_max = if self.world.mix.large { LARGE_SIZE_MAX } else { 1_048_588 };
         self.run(&format!(
             "topic create {topic} -p {count} --if-not-exists {flags} {segments} -c max.message.bytes={size_max}"
         ));
@@ -142,10 +133,8 @@ impl<'a> Operator<'a> {
         let disaster_at = DURATION.mul_f64(0.5 + self.rng.f64() / 3.0);
         self.change_access();
         loop {
-            let (mut missing, time) = (
-                lock(&self.world.counts).missing_actions(&mix),
-                began.elapsed(),
-            );
+            let (mut missing, time) =
+                (lock(&self.world.counts).missing_actions(&mix), began.elapsed());
             if time > DURATION && missing.is_empty() || time > DURATION + PROGRESS_TIMEOUT {
                 break;
             }
@@ -216,10 +205,7 @@ impl<'a> Operator<'a> {
     }
 
     fn any_node(&mut self) -> String {
-        self.rng
-            .choice(self.cluster.fleet().running.keys())
-            .unwrap()
-            .clone()
+        self.rng.choice(self.cluster.fleet().running.keys()).unwrap().clone()
     }
 
     fn cause_fault(&mut self) {
@@ -301,9 +287,7 @@ impl<'a> Operator<'a> {
             Fault::Hung(disk) => drop(disk),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
-            Fault::Filled(files) => files
-                .iter()
-                .for_each(|it| std::fs::remove_file(it).unwrap()),
+            Fault::Filled(files) => files.iter().for_each(|it| std::fs::remove_file(it).unwrap()),
         }
     }
 
@@ -311,12 +295,7 @@ impl<'a> Operator<'a> {
         let is_old = self.old_nodes.iter().any(|it| it == name);
         let fleet = self.cluster.fleet();
         fleet.binary = match is_old {
-            true => self
-                .world
-                .mix
-                .upgrade
-                .and_then(crate::compat::release)
-                .unwrap(),
+            true => self.world.mix.upgrade.and_then(crate::compat::release).unwrap(),
             false => binary(),
         };
         self.cluster.serve(name);
@@ -342,8 +321,7 @@ impl<'a> Operator<'a> {
         }
         self.world.note("change users");
         let is_upgraded = self.world.has_level_3() && binary() == current();
-        self.access
-            .change(self.cluster.fleet(), &mut self.rng, is_upgraded);
+        self.access.change(self.cluster.fleet(), &mut self.rng, is_upgraded);
     }
 
     fn change_settings(&mut self) {
@@ -357,8 +335,7 @@ impl<'a> Operator<'a> {
     fn alter(&mut self, topic: &str, logs: &[&str], settings: Settings) {
         let world = self.world;
         world.note(format_args!("alter {topic} to {settings:?}"));
-        logs.iter()
-            .for_each(|it| world.reference().log(it).begin_change(settings));
+        logs.iter().for_each(|it| world.reference().log(it).begin_change(settings));
         let aligns = logs.len() > 1 && self.old_nodes.is_empty() && binary() == current();
         if aligns {
             self.run(&format!("log alter {} --max-record-size 20MiB", logs[1]));
@@ -374,8 +351,7 @@ impl<'a> Operator<'a> {
                 limit(logs[0]) == limit(logs[1])
             });
         }
-        logs.iter()
-            .for_each(|it| world.reference().log(it).finish_change());
+        logs.iter().for_each(|it| world.reference().log(it).finish_change());
     }
 
     /// The earlier coordinator stays alive. A fault may prevent the move.
@@ -415,18 +391,12 @@ impl<'a> Operator<'a> {
         era.recreations += 1;
         self.backups.clear();
         world.note(format_args!("delete {topic}"));
-        self.cluster
-            .fleet()
-            .run(&format!("topic delete {topic} --yes --timeout 60s"));
+        self.cluster.fleet().run(&format!("topic delete {topic} --yes --timeout 60s"));
         for name in Vec::from_iter(self.cluster.fleet().running.keys().cloned()) {
             let mut raw = Raw::connect(self.cluster.broker(&name));
             eventually("each listener forgets the topic", || {
-                let topics = raw
-                    .call(9, &MetadataRequest::default().with_topics(None))
-                    .topics;
-                topics
-                    .iter()
-                    .all(|it| it.name.as_ref().unwrap().as_str() != topic)
+                let topics = raw.call(9, &MetadataRequest::default().with_topics(None)).topics;
+                topics.iter().all(|it| it.name.as_ref().unwrap().as_str() != topic)
             });
         }
         self.create((topic, logs));
@@ -436,18 +406,11 @@ impl<'a> Operator<'a> {
     /// Moves a log's only replica to any other node.
     fn move_replica(&mut self, log: &str) {
         let (logs, to) = (self.cluster.fleet().json("log list"), self.any_node());
-        let found = logs["logs"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|it| it["name"] == log);
+        let found = logs["logs"].as_array().unwrap().iter().find(|it| it["name"] == log);
         let from = found.unwrap()["replicas"][0].as_str().unwrap();
         if from != to {
-            self.world
-                .note(format_args!("move {log} from {from} to {to}"));
-            self.run(&format!(
-                "log move {log} --from {from} --to {to} --yes --wait --timeout 60s"
-            ));
+            self.world.note(format_args!("move {log} from {from} to {to}"));
+            self.run(&format!("log move {log} --from {from} --to {to} --yes --wait --timeout 60s"));
             let logs = self.cluster.fleet().json("log list");
             let mut logs = logs["logs"].as_array().unwrap().iter();
             let moved = logs.find(|it| it["name"] == log).unwrap();
@@ -470,8 +433,7 @@ impl<'a> Operator<'a> {
         });
         for count in [1, self.rng.usize(2..=3)] {
             self.rng.shuffle(&mut brokers);
-            self.world
-                .note(format_args!("reassign {log} to {:?}", &brokers[..count]));
+            self.world.note(format_args!("reassign {log} to {:?}", &brokers[..count]));
             eventually("the reassignment is accepted", || {
                 reassign(&mut raw, topic, index, Some(&brokers[..count])) == 0
             });
@@ -500,9 +462,7 @@ impl<'a> Operator<'a> {
         self.cluster.fleet().await_health();
         let (name, is_dead) = (self.any_node(), self.rng.bool());
         let heals = self.rng.bool() && binary() == current();
-        self.world.note(format_args!(
-            "replace {name}; dead: {is_dead}; heals: {heals}"
-        ));
+        self.world.note(format_args!("replace {name}; dead: {is_dead}; heals: {heals}"));
         self.cluster.fleet().register("n4", "");
         self.serve("n4");
         let fleet = self.cluster.fleet();
@@ -538,8 +498,7 @@ impl<'a> Operator<'a> {
         world.note("the clients have finished");
         self.run_clone();
         self.cluster.fleet().await_health();
-        self.access
-            .check(self.cluster.fleet(), Instant::now()..Instant::now());
+        self.access.check(self.cluster.fleet(), Instant::now()..Instant::now());
         let connect = |era| Session::connect(lock(&world.endpoints).clone(), era);
         let mut session = world.persist("connecting", connect);
         for (topic, logs) in TOPICS {

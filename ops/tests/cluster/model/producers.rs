@@ -174,21 +174,17 @@ impl<'a> Producer<'a> {
         let batch = world.reference().send(log, records, transaction);
         let sequence = self.sequences.entry(log).or_default();
         let records =
-            batch
-                .records
-                .iter()
-                .enumerate()
-                .map(|(at, it)| kafka_protocol::records::Record {
-                    transactional: transaction.is_some(),
-                    producer_id: self.id,
-                    producer_epoch: self.epoch,
-                    sequence: *sequence + at as i32,
-                    offset: at as i64,
-                    timestamp: batch.timestamp(at),
-                    key: Some(it.key()),
-                    value: it.value(),
-                    ..kafka::record("")
-                });
+            batch.records.iter().enumerate().map(|(at, it)| kafka_protocol::records::Record {
+                transactional: transaction.is_some(),
+                producer_id: self.id,
+                producer_epoch: self.epoch,
+                sequence: *sequence + at as i32,
+                offset: at as i64,
+                timestamp: batch.timestamp(at),
+                key: Some(it.key()),
+                value: it.value(),
+                ..kafka::record("")
+            });
         let encoded = compress(&kafka::encode(&Vec::from_iter(records)), codec);
         *sequence += batch.records.len() as i32;
         if codec > 0 {
@@ -205,9 +201,7 @@ impl<'a> Producer<'a> {
             |it| it.responses[0].partition_responses[0].error_code,
             |it| {
                 let base = it.responses[0].partition_responses[0].base_offset;
-                world
-                    .reference()
-                    .acknowledge(&batch, base.try_into().unwrap());
+                world.reference().acknowledge(&batch, base.try_into().unwrap());
             },
         )?;
         if self.uses_890 {
@@ -274,19 +268,11 @@ impl<'a> Producer<'a> {
             (self.id, self.epoch) = next.get();
             self.sequences.clear();
         }
-        if let Some(late) = self
-            .late
-            .take()
-            .filter(|_| next.get().0 >= 0 && number % 4 == 0)
-        {
+        if let Some(late) = self.late.take().filter(|_| next.get().0 >= 0 && number % 4 == 0) {
             let mut other = Connection::new(world, number);
-            let reply = other.call(12, &late, |it| {
-                it.responses[0].partition_responses[0].error_code
-            });
-            assert!(
-                !matches!(reply, Ok(Ok(_))),
-                "a late batch has begun a transaction"
-            );
+            let reply =
+                other.call(12, &late, |it| it.responses[0].partition_responses[0].error_code);
+            assert!(!matches!(reply, Ok(Ok(_))), "a late batch has begun a transaction");
         }
         Ok(())
     }
@@ -311,12 +297,10 @@ pub(super) fn produce(world: &World, mut rng: Rng) {
 pub(super) fn transact_briefly(world: &World, mut rng: Rng) {
     let mut producer = Producer::new(world, &mut rng, Some("brief".into()));
     while world.writes() {
-        let sent = [LOGS[0], pick(&mut rng, &LOGS[1..])]
-            .into_iter()
-            .try_for_each(|log| {
-                let record = Record::small(rng.u32(2_000_000..3_000_000));
-                producer.send(log, vec![record], 0).map(drop)
-            });
+        let sent = [LOGS[0], pick(&mut rng, &LOGS[1..])].into_iter().try_for_each(|log| {
+            let record = Record::small(rng.u32(2_000_000..3_000_000));
+            producer.send(log, vec![record], 0).map(drop)
+        });
         if sent.and_then(|()| producer.end(true)).is_err() {
             producer.restart();
         }
@@ -382,20 +366,14 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
         }
     }
     if world.mix.offsets {
-        check_offset(
-            world,
-            &mut coordinator,
-            producer.era.restores,
-            last_sent + 1,
-        );
+        check_offset(world, &mut coordinator, producer.era.restores, last_sent + 1);
     }
 }
 
 /// `offset` is the last that was sent in a committed transaction, after this many restores.
 fn check_offset(world: &World, coordinator: &mut Connection<'_>, restores: u32, offset: i64) {
-    let (found, era) = world.persist("OffsetFetch", |era| {
-        Ok((coordinator.committed(GROUP, LOGS[0])?, era))
-    });
+    let (found, era) =
+        world.persist("OffsetFetch", |era| Ok((coordinator.committed(GROUP, LOGS[0])?, era)));
     if era.restores == restores {
         assert!(
             found == offset,

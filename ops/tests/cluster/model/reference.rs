@@ -105,10 +105,7 @@ impl Batch {
 
 impl Log {
     pub(super) fn new(settings: Settings) -> Self {
-        Self {
-            periods: vec![Period::new(settings, Instant::now())],
-            ..Self::default()
-        }
+        Self { periods: vec![Period::new(settings, Instant::now())], ..Self::default() }
     }
 
     pub(super) fn settings(&self) -> Settings {
@@ -204,10 +201,7 @@ impl Reference {
         read: &[Read],
         began: Instant,
     ) {
-        assert!(
-            read.is_sorted_by(|a, b| a.offset < b.offset),
-            "{name}: records are out of order"
-        );
+        assert!(read.is_sorted_by(|a, b| a.offset < b.offset), "{name}: records are out of order");
         for it in read {
             let (offset, time) = (it.offset, it.timestamp as usize);
             let (batch, position) = (&self.batches[time / TIME_SCALE].0, time % TIME_SCALE);
@@ -244,8 +238,7 @@ impl Reference {
         for offset in Vec::from_iter(missing.filter(is_missing)) {
             let placed = &self.logs[name].records[&offset];
             if let Some(number) = placed.batch.transaction.filter(|_| self.is_aborted(placed)) {
-                self.checked
-                    .insert((Count::AbortedTransactions(reader), number));
+                self.checked.insert((Count::AbortedTransactions(reader), number));
             } else if self.may_be_cleaned(name, offset) {
                 let position = offset - self.logs[name].bases[&placed.batch.number];
                 let time = placed.batch.timestamp(position as usize);
@@ -260,11 +253,7 @@ impl Reference {
     /// Only an abort can explain that a record is not there.
     fn check_absent(&mut self, name: &str, offset: u64, what: &str) {
         let (log, placed) = (&self.logs[name], &self.logs[name].records[&offset]);
-        match placed
-            .batch
-            .transaction
-            .map(|it| &mut self.transactions[it])
-        {
+        match placed.batch.transaction.map(|it| &mut self.transactions[it]) {
             Some(it) if it.is_seen && it.may_abort => {
                 panic!("{name}: offset {offset} {what}, which tears its transaction")
             }
@@ -363,15 +352,9 @@ impl Reference {
             }
             let log = self.log(name);
             for (offset, placed) in log.records.split_off(end) {
-                log.by_key
-                    .get_mut(&placed.record.key)
-                    .unwrap()
-                    .remove(&offset);
+                log.by_key.get_mut(&placed.record.key).unwrap().remove(&offset);
                 let base = log.bases.remove(&placed.batch.number);
-                assert!(
-                    base.is_none_or(|it| it >= *end),
-                    "{name}: the restore has split a batch"
-                );
+                assert!(base.is_none_or(|it| it >= *end), "{name}: the restore has split a batch");
             }
             log.records.values_mut().for_each(|it| it.cleaned_at = None);
             let restored = log.periods.iter().filter(|it| it.end() >= time.start);

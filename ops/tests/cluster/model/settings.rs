@@ -117,11 +117,7 @@ impl Settings {
 
 impl Period {
     pub(super) fn new(settings: Settings, ages_from: Instant) -> Self {
-        Self {
-            settings,
-            ages_from,
-            until: None,
-        }
+        Self { settings, ages_from, until: None }
     }
 
     /// The last moment so far at which it applied.

@@ -30,9 +30,7 @@ use Step::{Append, PutBack, Recover, Scrub, Start, Stop};
 
 fn seeds(count: usize) -> impl Iterator<Item = Rng> {
     let seeds = (setting("OPERATOR_SEED", 0) as u64..).take(setting("OPERATOR_SEEDS", count));
-    seeds
-        .inspect(|seed| println!("OPERATOR_SEED={seed}"))
-        .map(Rng::with_seed)
+    seeds.inspect(|seed| println!("OPERATOR_SEED={seed}")).map(Rng::with_seed)
 }
 
 /// Skips some steps, repeats some at any later time, and exchanges some.
@@ -75,26 +73,13 @@ fn records_in(fleet: &Fleet, dir: &Path) -> BTreeSet<String> {
     let logs = fleet.json(&format!("inspect {}", dir.display()))["logs"].clone();
     let holds = |text: &str, offset: &Value| {
         let is_own = |log: &&Value| text.split(' ').next() == log["log"].as_str();
-        let ends = logs
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(is_own)
-            .map(|it| &it["end_offset"]);
-        ends.filter(|it| !it.is_null())
-            .any(|end| number(offset) < number(end))
+        let ends = logs.as_array().unwrap().iter().filter(is_own).map(|it| &it["end_offset"]);
+        ends.filter(|it| !it.is_null()).any(|end| number(offset) < number(end))
     };
-    let lines = fleet.run(&format!(
-        "dump {}/journal-0 --records -o json",
-        dir.display()
-    ));
-    let lines = lines
-        .lines()
-        .map(|it| serde_json::from_str::<Value>(it).unwrap());
+    let lines = fleet.run(&format!("dump {}/journal-0 --records -o json", dir.display()));
+    let lines = lines.lines().map(|it| serde_json::from_str::<Value>(it).unwrap());
     let text = |line: Value| {
-        let text = line["bytes"]
-            .as_str()
-            .filter(|_| line["kind"] == "record")?;
+        let text = line["bytes"].as_str().filter(|_| line["kind"] == "record")?;
         holds(text, &line["offset"]).then(|| text.to_owned())
     };
     lines.filter_map(text).collect()
@@ -124,11 +109,7 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
         let [chosen, other] = [["n1", "n2"], ["n1", "n2"], ["n2", "n1"]][rng.usize(..3)];
         let mut manual = vec![Recover(chosen, Some(other)), Start(chosen), Append(chosen)];
         manual.extend([Start(other), Append(other), Stop(chosen), Stop(other)]);
-        let mistakes = [
-            Recover(chosen, None),
-            Recover(other, None),
-            Recover(other, Some(chosen)),
-        ];
+        let mistakes = [Recover(chosen, None), Recover(other, None), Recover(other, Some(chosen))];
         if let Some(mistake) = mistakes.get(rng.usize(..6)) {
             manual.insert(rng.usize(..manual.len()), *mistake);
         }
@@ -160,20 +141,14 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
                 // The node may be stopping.
                 let list: Value = serde_json::from_slice(&fleet.output(&list).stdout).ok()?;
                 Some(Vec::from_iter(
-                    list["members"]
-                        .as_array()?
-                        .iter()
-                        .map(|it| it["name"].clone()),
+                    list["members"].as_array()?.iter().map(|it| it["name"].clone()),
                 ))
             };
             let lists = Vec::from_iter(fleet.running.keys().map(members));
             lists.iter().all(|it| it.is_some() && *it == lists[0])
         });
         fleet.running.clear();
-        for dir in survivors
-            .iter()
-            .flat_map(|it| entries(it).into_iter().chain([it.clone()]))
-        {
+        for dir in survivors.iter().flat_map(|it| entries(it).into_iter().chain([it.clone()])) {
             if dir.extension().is_none() {
                 expected = &expected - &records_in(&fleet, &dir);
             }
@@ -241,10 +216,7 @@ fn files_that_are_put_back_in_a_hurry_restore_lost_blocks() {
         }
         NAMES.iter().for_each(|name| fleet.serve(name, ""));
         eventually("all records are readable", || {
-            fleet
-                .output("read a")
-                .stdout
-                .starts_with(records.as_bytes())
+            fleet.output("read a").stdout.starts_with(records.as_bytes())
         });
     }
 }
@@ -261,9 +233,7 @@ fn a_table_that_is_put_back_after_a_rebuild_restores_lost_blocks() {
         let records = fleet.run("read a");
         fleet.running.clear();
         let oldest = list(&shared).remove(0);
-        let files = suffixes
-            .iter()
-            .map(|it| (oldest.with_extension(it), fleet.dir(it)));
+        let files = suffixes.iter().map(|it| (oldest.with_extension(it), fleet.dir(it)));
         let files = Vec::from_iter(files);
         (files.iter()).for_each(|(place, away)| fs::rename(place, away).unwrap());
 

@@ -21,10 +21,8 @@ const PREFIXED: i8 = 4;
 const ALLOW: i8 = 3;
 const PASSWORD: &str = "correct-horse";
 /// PBKDF2-HMAC-SHA-256 of it, with the salt `salt` and 4,096 iterations.
-const SALTED: [u128; 2] = [
-    0x130c_7360_c095_eb77_ecdd_cc17_1e9c_e566,
-    0x2354_8d11_943b_4adc_c726_c0a2_7e2e_e07d,
-];
+const SALTED: [u128; 2] =
+    [0x130c_7360_c095_eb77_ecdd_cc17_1e9c_e566, 0x2354_8d11_943b_4adc_c726_c0a2_7e2e_e07d];
 
 pub(crate) fn acl(user: &str, operation: Operation, kind: Kind, name: &str) -> AclCreation {
     AclCreation::default()

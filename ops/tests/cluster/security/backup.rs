@@ -17,9 +17,7 @@ fn only_administrators_take_backups_and_grants_apply_after_a_restore() {
     assert!(!fleet.dir("other/manifests").exists());
 
     let address = unused_address();
-    fleet.run(&format!(
-        "backup restore copy d --cluster c --node d --voters d={address}"
-    ));
+    fleet.run(&format!("backup restore copy d --cluster c --node d --voters d={address}"));
     fleet.kill("n1");
     fleet.addresses.insert("d".into(), address);
     issue_node(&fleet, "d");

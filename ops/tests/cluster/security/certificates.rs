@@ -20,48 +20,33 @@ pub(super) fn issue_expired(fleet: &Fleet, unit: &str) {
         &read("certs/ca.crt"),
         KeyPair::from_pem(&read("certs/ca.key")).unwrap(),
     );
-    let (mut params, key) = (
-        CertificateParams::new(["127.0.0.1".into()]).unwrap(),
-        KeyPair::generate().unwrap(),
-    );
+    let (mut params, key) =
+        (CertificateParams::new(["127.0.0.1".into()]).unwrap(), KeyPair::generate().unwrap());
     params.distinguished_name.push(DnType::CommonName, "n1");
-    params
-        .distinguished_name
-        .push(DnType::OrganizationalUnitName, unit);
+    params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
     params.not_after = date_time_ymd(2021, 3, 4);
     fs::write(
         fleet.dir(&format!("certs/expired-{unit}.crt")),
         params.signed_by(&key, &issuer.unwrap()).unwrap().pem(),
     )
     .unwrap();
-    fs::write(
-        fleet.dir(&format!("certs/expired-{unit}.key")),
-        key.serialize_pem(),
-    )
-    .unwrap();
+    fs::write(fleet.dir(&format!("certs/expired-{unit}.key")), key.serialize_pem()).unwrap();
 }
 
 /// Starts a TLS server with a certificate that a real node would refuse to use. Returns its address.
 fn present(fleet: &Fleet, name: &str) -> String {
     let path = |extension| fleet.dir(&format!("certs/{name}.{extension}"));
-    let (chain, key) = (
-        CertificateDer::from_pem_file(path("crt")),
-        PrivateKeyDer::from_pem_file(path("key")),
-    );
+    let (chain, key) =
+        (CertificateDer::from_pem_file(path("crt")), PrivateKeyDer::from_pem_file(path("key")));
     #[allow(deprecated, reason = "there is only one provider")]
     let config = ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![chain.unwrap()], key.unwrap());
-    let (config, listener) = (
-        Arc::new(config.unwrap()),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind("127.0.0.1:0").unwrap());
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let _ = ServerConnection::new(Arc::clone(&config))
-                .unwrap()
-                .complete_io(&mut stream);
+            let _ = ServerConnection::new(Arc::clone(&config)).unwrap().complete_io(&mut stream);
         }
     });
     address
@@ -84,10 +69,7 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
             "--tls-cert other/admin.crt --tls-ca certs/ca.crt".into(),
             "caller's certificate was refused: it was not issued by a trusted CA",
         ),
-        (
-            "--tls-ca other/ca.crt".into(),
-            "node's certificate was not issued by a trusted CA",
-        ),
+        ("--tls-ca other/ca.crt".into(), "node's certificate was not issued by a trusted CA"),
         (
             format!("--endpoints {}", present(&fleet, "expired-ringwood-node")),
             "node's certificate expired on 2021-03-04",
@@ -96,44 +78,25 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
             format!("--endpoints {}", present(&fleet, "n2")),
             "not valid for the name 127.0.0.1 (it names h)",
         ),
-        (
-            format!("--endpoints {}", present(&fleet, "admin")),
-            "wrong extendedKeyUsage",
-        ),
+        (format!("--endpoints {}", present(&fleet, "admin")), "wrong extendedKeyUsage"),
     ] {
         fleet.fails(8, &format!("status {args}"), cause);
     }
     await_log(&fleet, "n1", "caller's certificate expired on 2021-03-04");
     fleet.tls = None;
-    fleet.fails(
-        8,
-        "status",
-        "plaintext was sent to a port that requires TLS",
-    );
+    fleet.fails(8, "status", "plaintext was sent to a port that requires TLS");
 
     fleet.kill("n1");
     for (args, cause) in [
         ("certs/expired-ringwood-node.crt", "expired on 2021-03-04"),
-        (
-            "other/n1.crt --tls-ca certs/ca.crt",
-            "not issued by a trusted CA",
-        ),
+        ("other/n1.crt --tls-ca certs/ca.crt", "not issued by a trusted CA"),
         ("certs/n2.crt", "is for node n2, not node n1"),
         ("certs/admin.crt", "is for user admin, not node n1"),
         ("certs/ca.crt", "this is a CA's certificate"),
         ("certs/n1.key", "this is a private key"),
-        (
-            "certs/n1.crt --tls-key certs/n2.key",
-            "not the key of certs/n1.crt",
-        ),
-        (
-            "certs/n1.crt --tls-key certs/n1.crt",
-            "this is a certificate",
-        ),
-        (
-            "certs/n1.crt --tls-ca certs/n2.crt",
-            "not a CA's certificate",
-        ),
+        ("certs/n1.crt --tls-key certs/n2.key", "not the key of certs/n1.crt"),
+        ("certs/n1.crt --tls-key certs/n1.crt", "this is a certificate"),
+        ("certs/n1.crt --tls-ca certs/n2.crt", "not a CA's certificate"),
         ("certs/n9.crt", "certs/n9.crt: No such file"),
     ] {
         fleet.fails(5, &format!("serve n1 --tls-cert {args}"), cause);
@@ -145,11 +108,7 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
     fleet.fails(5, "cert issue --user ca --force", "use another name");
     for name in ["ca.key", "gossip.key", "admin.key"] {
         assert_eq!(
-            fs::metadata(fleet.dir("other").join(name))
-                .unwrap()
-                .permissions()
-                .mode()
-                & 0o77,
+            fs::metadata(fleet.dir("other").join(name)).unwrap().permissions().mode() & 0o77,
             0
         );
     }
@@ -214,20 +173,14 @@ fn files_from_openssl_work() {
         cat user.pem locked.key >locked-both.pem
         openssl rand -hex 32 >gossip.key"#;
     succeed(
-        command("bash", "-c")
-            .args([script, &fleet.addresses["n1"]])
-            .current_dir(fleet.dir("")),
+        command("bash", "-c").args([script, &fleet.addresses["n1"]]).current_dir(fleet.dir("")),
         "",
     );
     serve(&mut fleet, "n1", "--tls-cert node.pem --tls-ca root.pem");
     let user = "--tls-cert user.pem --tls-ca root.pem";
     fleet.feed(&format!("{user} append a"), "hello\n");
     assert_eq!(fleet.run(&format!("{user} read a")), "hello\n");
-    fleet.fails(
-        5,
-        &format!("{user} --tls-key locked.key status"),
-        "has a passphrase",
-    );
+    fleet.fails(5, &format!("{user} --tls-key locked.key status"), "has a passphrase");
 
     serve(&mut fleet, "n1", "--tls-cert both.pem --tls-ca root.pem");
     let read = |file| format!("--tls-cert {file} --tls-ca root.pem read a");
@@ -247,10 +200,8 @@ fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
         (Some("oauth:app"), Some("other"), "CN=oauth:app,O=other"),
         (None, Some("shop"), "OU=unit,O=shop"),
     ] {
-        let (mut params, mut subject) = (
-            CertificateParams::default(),
-            rcgen::DistinguishedName::new(),
-        );
+        let (mut params, mut subject) =
+            (CertificateParams::default(), rcgen::DistinguishedName::new());
         organisation.inspect(|it| subject.push(OrganizationName, *it));
         match name {
             Some(name) => subject.push(CommonName, name),
@@ -258,10 +209,7 @@ fn a_common_name_cannot_pose_as_a_subject_or_as_the_user_of_a_token() {
         }
         params.distinguished_name = subject;
         let holder = ringwood_net::security::holder(params.self_signed(&key).unwrap().der());
-        assert_eq!(
-            holder.unwrap().0,
-            ringwood_net::security::Principal::User(user.into())
-        );
+        assert_eq!(holder.unwrap().0, ringwood_net::security::Principal::User(user.into()));
     }
 }
 

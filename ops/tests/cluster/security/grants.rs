@@ -31,10 +31,7 @@ fn dev_prints_exports_that_work_and_stays_secure() {
             .collect();
         let script = exports.join("\n") + "\necho hello | $0 append log-0 >&2 && $0 read log-0";
         expected += "hello\n";
-        assert_eq!(
-            succeed(command("sh", "-c").args([&script, current()]), ""),
-            expected
-        );
+        assert_eq!(succeed(command("sh", "-c").args([&script, current()]), ""), expected);
         dev.fails(8, "status", "requires TLS");
         assert_eq!(dev.end(Signal::TERM), Some(0));
     }
@@ -48,25 +45,13 @@ fn the_cleaned_part_of_a_log_has_the_grants_of_that_log() {
         fleet.run(&format!("user grant may-{right} {right} --logs app"));
     }
     let as_user = |right: &str, args: &str| format!("--tls-cert certs/may-{right}.crt {args}");
-    fleet.run(&as_user(
-        "admin",
-        "log create app --compact --max-compaction-lag 1ms",
-    ));
+    fleet.run(&as_user("admin", "log create app --compact --max-compaction-lag 1ms"));
     let lines = ["a", "a", "b"].map(|key| format!("{{\"key\":\"{key}\",\"text\":\"{key}\"}}\n"));
-    fleet.feed(
-        &as_user("append", "append app --input json"),
-        &lines.concat(),
-    );
-    eventually("it is cleaned", || {
-        fleet.run(&as_user("read", "read app")) == "a\nb\n"
-    });
+    fleet.feed(&as_user("append", "append app --input json"), &lines.concat());
+    eventually("it is cleaned", || fleet.run(&as_user("read", "read app")) == "a\nb\n");
     fleet.fails(8, &as_user("append", "read app"), "not authorised");
     for right in ["read", "append"] {
-        fleet.fails(
-            8,
-            &as_user(right, "log trim app --before 2"),
-            "not authorised",
-        );
+        fleet.fails(8, &as_user(right, "log trim app --before 2"), "not authorised");
     }
     assert_eq!(fleet.run("read app"), "a\nb\n");
     fleet.run(&as_user("admin", "log trim app --before 2"));
@@ -109,9 +94,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     for (user, right) in roles.iter().zip(["", "read", "append", "admin"]) {
         fleet.run(&format!("cert issue --user {user}"));
         if !right.is_empty() {
-            fleet.run(&format!(
-                "user grant {user} {right}, --logs app* --leases app"
-            ));
+            fleet.run(&format!("user grant {user} {right}, --logs app* --leases app"));
         }
     }
     fleet.run("log create __kafka_groups");
@@ -148,10 +131,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
         ("node drain n1 --yes", ""),
         ("user grant owner admin --cluster", ""),
         ("user password admin --generate", ""),
-        (
-            "init n2 --node n2 --address 127.0.0.1:1 --join ENDPOINT",
-            "",
-        ),
+        ("init n2 --node n2 --address 127.0.0.1:1 --join ENDPOINT", ""),
     ] {
         for user in roles {
             let args = format!(
@@ -166,20 +146,12 @@ fn each_role_may_do_only_what_its_grants_allow() {
     }
     assert_eq!(fleet.run("read app-0").lines().count(), 5);
     assert_eq!(fleet.run("read other"), "");
-    assert_eq!(
-        fleet.column("--tls-cert certs/reader.crt user list", "users", "name"),
-        ["reader"]
-    );
-    assert_eq!(
-        fleet.column("--tls-cert certs/reader.crt lease list", "leases", "name"),
-        ["app"]
-    );
+    assert_eq!(fleet.column("--tls-cert certs/reader.crt user list", "users", "name"), ["reader"]);
+    assert_eq!(fleet.column("--tls-cert certs/reader.crt lease list", "leases", "name"), ["app"]);
     let history = fleet.json("member history");
-    for (summary, by) in [
-        ("grant reader", "admin"),
-        ("create app-1", "owner"),
-        ("delete app-1", "owner"),
-    ] {
+    for (summary, by) in
+        [("grant reader", "admin"), ("create app-1", "owner"), ("delete app-1", "owner")]
+    {
         let mut operations = history["operations"].as_array().unwrap().iter();
         assert!(
             operations
@@ -192,11 +164,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     let node = Identity::read(&fleet.dir("n1")).unwrap();
     for shard in 0..2 {
         let mut raw = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("reader"), &node);
-        let hello = Hello {
-            shard,
-            version_max: 2,
-            ..hello()
-        };
+        let hello = Hello { shard, version_max: 2, ..hello() };
         assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
         for (group, may_read) in [(0, false), (1, false), (2, true)] {
             let outcome = |reply: Message<'_>| match reply {
@@ -204,26 +172,8 @@ fn each_role_may_do_only_what_its_grants_allow() {
                 Message::TrimReply(it) => it.outcome,
                 other => panic!("{other:?}"),
             };
-            assert_eq!(
-                raw.call(
-                    &Fetch {
-                        group,
-                        ..Fetch::default()
-                    },
-                    outcome
-                ) != DENIED,
-                may_read
-            );
-            assert_eq!(
-                raw.call(
-                    &TrimRequest {
-                        group,
-                        ..TrimRequest::default()
-                    },
-                    outcome
-                ),
-                DENIED
-            );
+            assert_eq!(raw.call(&Fetch { group, ..Fetch::default() }, outcome) != DENIED, may_read);
+            assert_eq!(raw.call(&TrimRequest { group, ..TrimRequest::default() }, outcome), DENIED);
         }
     }
 
@@ -253,10 +203,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
         let begin = client.transact(log, TransactionStep::Begin, 1, 0, ticket);
         assert_eq!(begin.await, Err(AppendError::Denied));
         fleet.run("--tls-cert certs/admin.crt user delete appender --yes");
-        assert_eq!(
-            [append("app-0").await, append("other").await],
-            [Some(AppendError::Denied); 2]
-        );
+        assert_eq!([append("app-0").await, append("other").await], [Some(AppendError::Denied); 2]);
         assert_eq!(client.end_offset("other").await, Err(FetchError::Denied));
     });
     fleet.tls = Some("admin".into());
@@ -280,10 +227,8 @@ fn commands_that_wait_end_when_they_are_denied() {
             let mut command = fleet.command(&format!("--tls-cert certs/alice.crt {args}"));
             Served(spawn_piped(&mut command))
         };
-        let mut waiting = vec![
-            spawn("append a --timeout 3s"),
-            spawn(&format!("elect {lease} --ttl 1h -- true")),
-        ];
+        let mut waiting =
+            vec![spawn("append a --timeout 3s"), spawn(&format!("elect {lease} --ttl 1h -- true"))];
         writeln!(waiting[0].0.stdin.as_ref().unwrap(), "{lease}").unwrap();
         eventually("both have connected", || {
             fleet.run("read a").contains(lease)

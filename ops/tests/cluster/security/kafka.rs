@@ -15,11 +15,8 @@ fn kafka_clients_log_in_by_certificate_or_password() {
         return;
     }
     let broker = unused_address();
-    let fleet = secure_fleet(
-        1,
-        "--logs app-0,other-0",
-        &format!("--kafka {broker} --kafka-auto-create"),
-    );
+    let fleet =
+        secure_fleet(1, "--logs app-0,other-0", &format!("--kafka {broker} --kafka-auto-create"));
     fleet.run("cert issue --user alice");
     fleet.run("user grant alice append --topics app");
     fleet.run("user grant bob read --topics app --groups app");
@@ -48,42 +45,18 @@ fn kafka_clients_log_in_by_certificate_or_password() {
             "-X security.protocol=sasl_ssl -X sasl.mechanism=SCRAM-SHA-{bits} -X sasl.username={user} -X sasl.password={password}"
         )
     };
-    let (bob, produce) = (
-        sasl(256, "bob", PASSWORD),
-        "-P -m 60 -X topic.metadata.propagation.max.ms=100 -t",
-    );
+    let (bob, produce) =
+        (sasl(256, "bob", PASSWORD), "-P -m 60 -X topic.metadata.propagation.max.ms=100 -t");
 
     refused("", "-L -m 2", "Failed to acquire metadata");
-    await_log(
-        &fleet,
-        "n1",
-        "plaintext was sent to a port that requires TLS",
-    );
-    refused(
-        "-X security.protocol=ssl",
-        "-L -m 2",
-        "Failed to acquire metadata",
-    );
+    await_log(&fleet, "n1", "plaintext was sent to a port that requires TLS");
+    refused("-X security.protocol=ssl", "-L -m 2", "Failed to acquire metadata");
     succeed(&mut kcat(alice, &format!("{produce} app")), "hello\n");
-    assert_eq!(
-        succeed(&mut kcat(&bob, "-C -m 60 -t app -e"), ""),
-        "hello\n"
-    );
+    assert_eq!(succeed(&mut kcat(&bob, "-C -m 60 -t app -e"), ""), "hello\n");
     let listed = succeed(&mut kcat(&sasl(512, "bob", PASSWORD), "-L -m 60"), "");
-    assert!(
-        listed.contains("\"app\"") && !listed.contains("other"),
-        "{listed}"
-    );
-    refused(
-        alice,
-        &format!("{produce} other"),
-        "Topic authorization failed",
-    );
-    refused(
-        &bob,
-        &format!("{produce} app"),
-        "Topic authorization failed",
-    );
+    assert!(listed.contains("\"app\"") && !listed.contains("other"), "{listed}");
+    refused(alice, &format!("{produce} other"), "Topic authorization failed");
+    refused(&bob, &format!("{produce} app"), "Topic authorization failed");
     refused(&bob, "-C -m 60 -t other -e", "Topic authorization failed");
     for login in [sasl(256, "bob", "wrong"), sasl(512, "nobody", PASSWORD)] {
         eventually("the login is refused", || {
@@ -92,18 +65,9 @@ fn kafka_clients_log_in_by_certificate_or_password() {
     }
 
     // Only `admin` on a topic creates it on first use.
-    succeed(
-        &mut kcat(
-            &bob,
-            "-L -m 60 -X allow.auto.create.topics=true -t app-auto",
-        ),
-        "",
-    );
+    succeed(&mut kcat(&bob, "-L -m 60 -X allow.auto.create.topics=true -t app-auto"), "");
     let mut python = command("python3", "");
-    python.args([
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka/secure.py"),
-        &broker,
-    ]);
+    python.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka/secure.py"), &broker]);
     succeed(python.current_dir(fleet.dir("certs")), PASSWORD);
     assert_eq!(
         fleet.run("read app-0") + &fleet.run("read other-0"),
@@ -112,9 +76,7 @@ fn kafka_clients_log_in_by_certificate_or_password() {
     assert!(!fleet.run("log list").contains("app-auto"));
     let history = fleet.run("member history");
     assert!(
-        history
-            .lines()
-            .any(|it| it.contains("carol") && it.contains("app-new-0")),
+        history.lines().any(|it| it.contains("carol") && it.contains("app-new-0")),
         "{history}"
     );
 

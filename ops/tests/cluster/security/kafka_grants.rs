@@ -76,20 +76,14 @@ impl Roles {
         version: i16,
         request: R,
     ) {
-        self.check_with(expected, version, request, |reply| {
-            reply.contains("\"app\"")
-        });
+        self.check_with(expected, version, request, |reply| reply.contains("\"app\""));
     }
 }
 
 fn check_topic_requests(roles: &mut Roles) {
     let topic = || text::<TopicName>("app");
     let named = new!(metadata_request::MetadataRequestTopic, name: Some(topic()));
-    roles.check(
-        MEMBERS,
-        12,
-        new!(MetadataRequest, topics: Some(vec![named])),
-    );
+    roles.check(MEMBERS, 12, new!(MetadataRequest, topics: Some(vec![named])));
     roles.check_list(MEMBERS, 12, new!(MetadataRequest, topics: None));
     roles.check_list(MEMBERS, 4, new!(DescribeLogDirsRequest, topics: None));
     roles.check(APPENDERS, 9, produce("app", 0, record("x")));
@@ -97,76 +91,36 @@ fn check_topic_requests(roles: &mut Roles) {
     let offsets = new!(list_offsets_request::ListOffsetsTopic, name: topic(), partitions: vec![<_>::default()]);
     roles.check(READERS, 7, new!(ListOffsetsRequest, topics: vec![offsets]));
     let epochs = new!(offset_for_leader_epoch_request::OffsetForLeaderTopic, topic: topic(), partitions: vec![<_>::default()]);
-    roles.check(
-        READERS,
-        4,
-        new!(OffsetForLeaderEpochRequest, topics: vec![epochs]),
-    );
+    roles.check(READERS, 4, new!(OffsetForLeaderEpochRequest, topics: vec![epochs]));
     let trim = new!(delete_records_request::DeleteRecordsTopic, name: topic(), partitions: vec![<_>::default()]);
     roles.check(OWNERS, 2, new!(DeleteRecordsRequest, topics: vec![trim]));
-    roles.check(
-        OWNERS,
-        7,
-        create_topic("app-new", 1, 1, &[]).with_validate_only(true),
-    );
+    roles.check(OWNERS, 7, create_topic("app-new", 1, 1, &[]).with_validate_only(true));
     let grown = new!(create_partitions_request::CreatePartitionsTopic, name: topic());
-    roles.check(
-        OWNERS,
-        3,
-        new!(CreatePartitionsRequest, topics: vec![grown]),
-    );
-    roles.check(
-        OWNERS,
-        5,
-        new!(DeleteTopicsRequest, topic_names: vec![text("app-new")]),
-    );
+    roles.check(OWNERS, 3, new!(CreatePartitionsRequest, topics: vec![grown]));
+    roles.check(OWNERS, 5, new!(DeleteTopicsRequest, topic_names: vec![text("app-new")]));
     let it = new!(describe_configs_request::DescribeConfigsResource, resource_type: 2, resource_name: text("app"));
-    roles.check(
-        MEMBERS,
-        4,
-        new!(DescribeConfigsRequest, resources: vec![it]),
-    );
+    roles.check(MEMBERS, 4, new!(DescribeConfigsRequest, resources: vec![it]));
     let it = new!(alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: text("app"));
     roles.check(OWNERS, 2, new!(AlterConfigsRequest, resources: vec![it]));
     let it = new!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: text("app"));
-    roles.check(
-        OWNERS,
-        1,
-        new!(IncrementalAlterConfigsRequest, resources: vec![it]),
-    );
+    roles.check(OWNERS, 1, new!(IncrementalAlterConfigsRequest, resources: vec![it]));
     roles.check("admin", 2, new!(ElectLeadersRequest));
     roles.check("admin", 0, new!(AlterPartitionReassignmentsRequest));
     let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDirTopic, name: topic(), partitions: vec![0]);
     let it = new!(alter_replica_log_dirs_request::AlterReplicaLogDir, topics: vec![it]);
     roles.check("admin", 2, new!(AlterReplicaLogDirsRequest, dirs: vec![it]));
     let it = new!(incremental_alter_configs_request::AlterConfigsResource, resource_type: 4, resource_name: text("1"));
-    roles.check(
-        "admin",
-        1,
-        new!(IncrementalAlterConfigsRequest, resources: vec![it]),
-    );
+    roles.check("admin", 1, new!(IncrementalAlterConfigsRequest, resources: vec![it]));
     roles.check("admin", 0, new!(DescribeUserScramCredentialsRequest));
     roles.check(
         "admin",
         0,
         new!(AlterUserScramCredentialsRequest, deletions: vec![<_>::default()]),
     );
-    roles.check(
-        "admin",
-        1,
-        new!(AlterClientQuotasRequest, entries: vec![<_>::default()]),
-    );
+    roles.check("admin", 1, new!(AlterClientQuotasRequest, entries: vec![<_>::default()]));
     roles.check("admin", 3, new!(DescribeAclsRequest));
-    roles.check(
-        "admin",
-        3,
-        new!(CreateAclsRequest, creations: vec![<_>::default()]),
-    );
-    roles.check(
-        "admin",
-        3,
-        new!(DeleteAclsRequest, filters: vec![<_>::default()]),
-    );
+    roles.check("admin", 3, new!(CreateAclsRequest, creations: vec![<_>::default()]));
+    roles.check("admin", 3, new!(DeleteAclsRequest, filters: vec![<_>::default()]));
 }
 
 fn check_consumer_requests(roles: &mut Roles) {
@@ -176,11 +130,7 @@ fn check_consumer_requests(roles: &mut Roles) {
     roles.check("admin", 1, named("app-foreign", "foreign"));
     roles.check("admin", 1, named("foreign-named", "app"));
     for (expected, group) in [(MEMBERS, "app-named"), ("admin", "foreign-named")] {
-        roles.check(
-            expected,
-            1,
-            new!(ConsumerGroupDescribeRequest, group_ids: vec![text(group)]),
-        );
+        roles.check(expected, 1, new!(ConsumerGroupDescribeRequest, group_ids: vec![text(group)]));
     }
     // A pattern matches only the topics that the user may read.
     for (at, expected) in [(1, "reader"), (4, "admin")] {
@@ -190,11 +140,7 @@ fn check_consumer_requests(roles: &mut Roles) {
         let found = raw.call(1, &request).assignment.unwrap().topic_partitions;
         assert_eq!((*role, found.len()), (expected, usize::from(at == 4)));
     }
-    roles.check(
-        "admin",
-        1,
-        new!(ConsumerGroupDescribeRequest, group_ids: vec![text("app-admin")]),
-    );
+    roles.check("admin", 1, new!(ConsumerGroupDescribeRequest, group_ids: vec![text("app-admin")]));
 }
 
 fn check_group_requests(roles: &mut Roles) {
@@ -218,32 +164,16 @@ fn check_group_requests(roles: &mut Roles) {
         7,
         new!(OffsetFetchRequest, group_id: group(), topics: Some(vec![offsets])),
     );
-    roles.check_list(
-        READERS,
-        7,
-        new!(OffsetFetchRequest, group_id: group(), topics: None),
-    );
+    roles.check_list(READERS, 7, new!(OffsetFetchRequest, group_id: group(), topics: None));
     roles.check_list(MEMBERS, 4, new!(ListGroupsRequest));
     roles.check(MEMBERS, 5, new!(JoinGroupRequest, group_id: group()));
     roles.check(MEMBERS, 3, new!(SyncGroupRequest, group_id: group()));
     roles.check(MEMBERS, 3, new!(HeartbeatRequest, group_id: group()));
     roles.check(MEMBERS, 2, new!(LeaveGroupRequest, group_id: group()));
-    roles.check(
-        MEMBERS,
-        5,
-        new!(DescribeGroupsRequest, groups: vec![group()]),
-    );
+    roles.check(MEMBERS, 5, new!(DescribeGroupsRequest, groups: vec![group()]));
     let offsets = new!(offset_delete_request::OffsetDeleteRequestTopic, name: topic(), partitions: vec![<_>::default()]);
-    roles.check(
-        OWNERS,
-        0,
-        new!(OffsetDeleteRequest, group_id: group(), topics: vec![offsets]),
-    );
-    roles.check(
-        OWNERS,
-        2,
-        new!(DeleteGroupsRequest, groups_names: vec![group()]),
-    );
+    roles.check(OWNERS, 0, new!(OffsetDeleteRequest, group_id: group(), topics: vec![offsets]));
+    roles.check(OWNERS, 2, new!(DeleteGroupsRequest, groups_names: vec![group()]));
 }
 
 /// Each request with two names is sent with one that the roles have no grant on, too.
@@ -279,18 +209,10 @@ fn check_transaction_requests(roles: &mut Roles) {
     let describe = new!(DescribeTransactionsRequest, transactional_ids: vec![text("app")]);
     roles.check(MEMBERS, 0, describe);
     let topic = new!(describe_producers_request::TopicRequest, name: text("app"), partition_indexes: vec![0]);
-    roles.check(
-        READERS,
-        0,
-        new!(DescribeProducersRequest, topics: vec![topic]),
-    );
+    roles.check(READERS, 0, new!(DescribeProducersRequest, topics: vec![topic]));
     let topic = new!(write_txn_markers_request::WritableTxnMarkerTopic, name: text("app"), partition_indexes: vec![0]);
     let marker = new!(write_txn_markers_request::WritableTxnMarker, topics: vec![topic]);
-    roles.check(
-        "admin",
-        1,
-        new!(WriteTxnMarkersRequest, markers: vec![marker]),
-    );
+    roles.check("admin", 1, new!(WriteTxnMarkersRequest, markers: vec![marker]));
 }
 
 #[test]
@@ -310,10 +232,7 @@ fn every_request_checks_the_grants_of_the_moment() {
     }
     let connect = |user| Raw::connect_as(&address, &fleet.dir("certs"), user);
     let mut roles = Roles {
-        connections: EVERYONE
-            .split(' ')
-            .map(|user| (user, connect(user)))
-            .collect(),
+        connections: EVERYONE.split(' ').map(|user| (user, connect(user))).collect(),
         checked: Vec::new(),
     };
     check_topic_requests(&mut roles);
@@ -341,11 +260,7 @@ fn every_request_checks_the_grants_of_the_moment() {
     roles.checked.push(88);
     let mut admin = connect("admin");
     for api in admin.call(3, &ApiVersionsRequest::default()).api_keys {
-        assert!(
-            roles.checked.contains(&api.api_key),
-            "API {} has no rule here",
-            api.api_key
-        );
+        assert!(roles.checked.contains(&api.api_key), "API {} has no rule here", api.api_key);
     }
 
     // A fetch that waits gets no record that is written after its user's deletion.
@@ -366,20 +281,12 @@ fn every_request_checks_the_grants_of_the_moment() {
     // Half-sent requests hold nothing for a deleted user, and only that user's share for any other.
     let half_sent = ["reader", "other"].map(|user| {
         let mut held = Vec::from_iter((0..17).map(|_| connect(user)));
-        held.iter_mut()
-            .for_each(|it| it.write(&(16_u32 << 20).to_be_bytes()));
+        held.iter_mut().for_each(|it| it.write(&(16_u32 << 20).to_be_bytes()));
         held
     });
-    assert_eq!(
-        admin.produce("app", 0, record(vec![0; 100_000])).error_code,
-        0
-    );
+    assert_eq!(admin.produce("app", 0, record(vec![0; 100_000])).error_code, 0);
     let [mut deleted, _granted] = half_sent;
-    assert!(
-        deleted
-            .iter_mut()
-            .all(|it| it.receive::<ProduceRequest>(9).is_err())
-    );
+    assert!(deleted.iter_mut().all(|it| it.receive::<ProduceRequest>(9).is_err()));
 }
 
 #[test]
@@ -387,21 +294,12 @@ fn an_unknown_user_has_the_same_salt_on_every_node() {
     let mut fleet = secure_fleet(2, "--logs a", "");
     let challenges = ["n1", "n2"].map(|node| {
         let address = unused_address();
-        serve(
-            &mut fleet,
-            node,
-            &format!("--tls-cert certs/{node}.crt --kafka {address}"),
-        );
+        serve(&mut fleet, node, &format!("--tls-cert certs/{node}.crt --kafka {address}"));
         fleet.await_health();
         let mut raw = Raw::connect_as(&address, &fleet.dir("certs"), "admin");
-        raw.call(
-            1,
-            &new!(SaslHandshakeRequest, mechanism: text("SCRAM-SHA-256")),
-        );
-        let reply = raw.call(
-            1,
-            &new!(SaslAuthenticateRequest, auth_bytes: "n,,n=nobody,r=abc".into()),
-        );
+        raw.call(1, &new!(SaslHandshakeRequest, mechanism: text("SCRAM-SHA-256")));
+        let reply =
+            raw.call(1, &new!(SaslAuthenticateRequest, auth_bytes: "n,,n=nobody,r=abc".into()));
         let reply = String::from_utf8(reply.auth_bytes.into()).unwrap();
         reply.split_once(",s=").unwrap().1.to_owned()
     });

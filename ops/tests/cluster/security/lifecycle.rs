@@ -30,13 +30,9 @@ fn subject(name: &str, unit: Option<&str>, hosts: &[&str]) -> rcgen::Certificate
     let hosts = Vec::from_iter(hosts.iter().map(|it| (*it).to_owned()));
     let mut params = rcgen::CertificateParams::new(hosts).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(rcgen::DnType::CommonName, name);
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
     if let Some(unit) = unit {
-        params
-            .distinguished_name
-            .push(rcgen::DnType::OrganizationalUnitName, unit);
+        params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, unit);
     }
     params
 }
@@ -48,9 +44,7 @@ pub(super) fn get(stream: &mut Stream, path: &str) -> String {
     while !head.ends_with("\r\n\r\n") {
         head += &stream.read_text(1);
     }
-    let size = head
-        .lines()
-        .find_map(|it| it.strip_prefix("content-length: "));
+    let size = head.lines().find_map(|it| it.strip_prefix("content-length: "));
     let body = stream.read_text(size.unwrap().parse().unwrap());
     head + &body
 }
@@ -59,37 +53,19 @@ pub(super) fn get(stream: &mut Stream, path: &str) -> String {
 fn status_and_metrics_warn_before_a_certificate_or_its_ca_expires() {
     let http = unused_address();
     let fleet = secure_fleet(1, "--logs a", &format!("--http {http}"));
-    let metrics = || {
-        get(
-            &mut Stream::connect_as(&http, &fleet.dir("certs"), "admin"),
-            "/metrics",
-        )
-    };
+    let metrics = || get(&mut Stream::connect_as(&http, &fleet.dir("certs"), "admin"), "/metrics");
     let is_near = |kind: &str| {
-        metrics().contains(&format!(
-            "ringwood_certificate_expires_soon{{kind=\"{kind}\"}} 1"
-        ))
+        metrics().contains(&format!("ringwood_certificate_expires_soon{{kind=\"{kind}\"}} 1"))
     };
     let warnings = || fleet.json("status")["warnings"].to_string();
-    assert!(
-        fleet
-            .run("status")
-            .contains("certificates expire: first node 2")
-    );
+    assert!(fleet.run("status").contains("certificates expire: first node 2"));
     assert!(metrics().contains("ringwood_certificate_expiry_time_seconds{kind=\"ca\"} "));
     assert!(!is_near("node") && !is_near("ca") && !warnings().contains("certificate"));
 
     let host = fleet.addresses["n1"].rsplit_once(':').unwrap().0;
-    reissue(
-        &fleet,
-        "n1",
-        subject("n1", Some("ringwood-node"), &[host]),
-        [-340, 25],
-    );
+    reissue(&fleet, "n1", subject("n1", Some("ringwood-node"), &[host]), [-340, 25]);
     reissue(&fleet, "admin", subject("admin", None, &[]), [-340, 25]);
-    eventually("status warns", || {
-        warnings().contains("the certificate of n1 expires at")
-    });
+    eventually("status warns", || warnings().contains("the certificate of n1 expires at"));
     assert!(warnings().contains("your certificate expires at"));
     assert!(is_near("node") && !is_near("ca") && fleet.succeeds("status"));
 
@@ -101,9 +77,7 @@ fn status_and_metrics_warn_before_a_certificate_or_its_ca_expires() {
     let mut ca = subject(name, None, &[]);
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     reissue(&fleet, "ca", ca, [-3000, 80]);
-    eventually("only the CA is near its end", || {
-        is_near("ca") && !is_near("node")
-    });
+    eventually("only the CA is near its end", || is_near("ca") && !is_near("node"));
     assert!(warnings().contains("the CA's certificate expires at"));
     await_log(&fleet, "n1", "this node's CA expires on");
 }
@@ -131,10 +105,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     assert!(super::change_once_reachable(&fleet, "member replace n2 n2").contains("cert revoke"));
 
     let n1 = Identity::read(&fleet.dir("n1")).unwrap();
-    let hello = Hello {
-        cluster: n1.cluster.0.to_le_bytes(),
-        ..hello()
-    };
+    let hello = Hello { cluster: n1.cluster.0.to_le_bytes(), ..hello() };
     let mut native = Raw::connect(&fleet.addresses["n1"], &fleet.load_tls("n2"), &n1);
     assert!(native.call(&hello, |it| matches!(it, Message::Welcome(_))));
     let [mut web, mut broker] =
@@ -142,9 +113,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     let mut served = || {
         broker.send(9, &MetadataRequest::default());
         [
-            native.call(&StatusRequest::default(), |it| {
-                matches!(it, Message::Status(_))
-            }),
+            native.call(&StatusRequest::default(), |it| matches!(it, Message::Status(_))),
             get(&mut web, "/metrics").starts_with("HTTP/1.1 200"),
             broker.receive::<MetadataRequest>(9).is_ok(),
         ]
@@ -161,10 +130,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     await_log(&fleet, "n2", "stop it and delete its directory");
     assert!(!n2_answers(), "n2 no longer learns of deleted users");
     eventually("n1 drops its gossip", || {
-        let view = fleet.json(&format!(
-            "gossip members --endpoints {}",
-            fleet.addresses["n1"]
-        ));
+        let view = fleet.json(&format!("gossip members --endpoints {}", fleet.addresses["n1"]));
         view["members"][1].is_null() && view["packets"]["foreign"] != 0
     });
     // It cannot follow the catalog any more, so clients must not get its list of logs.
@@ -178,9 +144,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     );
     fleet.destroy("n2");
     let removed = "node n2 was removed from the cluster";
-    eventually("n1 has applied the removal", || {
-        !fleet.succeeds("read a --tls-cert certs/n2.crt")
-    });
+    eventually("n1 has applied the removal", || !fleet.succeeds("read a --tls-cert certs/n2.crt"));
     assert_eq!(served(), [false; 3]);
 
     serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");

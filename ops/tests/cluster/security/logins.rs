@@ -46,10 +46,7 @@ pub(super) fn is_served(raw: &mut Raw) -> bool {
 fn list(fleet: &Fleet, broker: &str, ca: &str, seconds: u32) -> Output {
     let login = format!("-X sasl.mechanism=PLAIN -X sasl.username=bob -X sasl.password={PASSWORD}");
     let tls = format!("-X security.protocol=sasl_ssl -X ssl.ca.location={ca}/ca.crt");
-    let mut kcat = command(
-        "kcat",
-        &format!("-L -m {seconds} -b {broker} {tls} {login}"),
-    );
+    let mut kcat = command("kcat", &format!("-L -m {seconds} -b {broker} {tls} {login}"));
     feed(kcat.current_dir(fleet.dir("")), b"")
 }
 
@@ -67,10 +64,7 @@ fn each_listener_admits_only_its_own_logins_and_plain_takes_the_password_of_scra
     // The node allows plaintext, and one listener does not.
     let logins = "--tls-mode allow --kafka-listener-logins outside=plain,inside=certificate";
     serve(&mut fleet, "n1", &format!("{flags} {logins}"));
-    let (scram, refused) = (
-        "SCRAM-SHA-256 SCRAM-SHA-512",
-        Code::UnsupportedSaslMechanism.code(),
-    );
+    let (scram, refused) = ("SCRAM-SHA-256 SCRAM-SHA-512", Code::UnsupportedSaslMechanism.code());
     for (mut raw, expected) in [
         (connect(&fleet, &default), (0, &*format!("{scram} PLAIN"))),
         (Raw::connect(&default), (refused, scram)),
@@ -100,11 +94,7 @@ fn each_listener_admits_only_its_own_logins_and_plain_takes_the_password_of_scra
     begin_login(&mut bob, "PLAIN", format!("\0bob\0{PASSWORD}"));
     assert_eq!(end_login(&mut bob).unwrap().error_code, 0);
     let topics = bob.call(9, &MetadataRequest::default().with_topics(None));
-    assert_eq!(
-        topics.topics.len(),
-        1,
-        "it is bob, not its certificate's user"
-    );
+    assert_eq!(topics.topics.len(), 1, "it is bob, not its certificate's user");
     for raw in &mut failing {
         let cause = end_login(raw).unwrap().error_message.unwrap();
         assert!(cause == *"wrong user name or password" && !is_served(raw));
@@ -121,9 +111,7 @@ fn each_listener_admits_only_its_own_logins_and_plain_takes_the_password_of_scra
     // The node requires TLS, one listener does not, and another has a certificate from another CA.
     for ca in ["public", "next"] {
         fleet.run(&format!("cert init --dir {ca}"));
-        fleet.run(&format!(
-            "cert issue --dir {ca} --node kafka --host {outside}"
-        ));
+        fleet.run(&format!("cert issue --dir {ca} --node kafka --host {outside}"));
     }
     let logins =
         "--kafka-listener-logins inside=plaintext --kafka-listener-cert outside=public/kafka.crt";
@@ -170,10 +158,7 @@ fn logins_that_kafka_admits_work_beside_a_listener_with_an_expired_certificate()
     let connect = |address, user| Raw::connect_as(address, &fleet.dir("certs"), user);
     let mut admin = connect(&default, "admin");
     let mut allow = |user, operation, topic| {
-        assert_eq!(
-            create(&mut admin, &[acl(user, operation, Kind::Topic, topic)]),
-            [0]
-        );
+        assert_eq!(create(&mut admin, &[acl(user, operation, Kind::Topic, topic)]), [0]);
     };
 
     // A listener for passwords ignores certificates, and a user may log in before its first ACL.
@@ -201,8 +186,5 @@ fn logins_that_kafka_admits_work_beside_a_listener_with_an_expired_certificate()
     allow("alice", Operation::Describe, "other");
     allow("CN=alice", Operation::Create, "new");
     let mut alice = connect(&default, "alice");
-    assert_eq!(
-        (write(&mut alice), alice.create("new", 1, 1, &[]).error_code),
-        (0, 0)
-    );
+    assert_eq!((write(&mut alice), alice.create("new", 1, 1, &[]).error_code), (0, 0));
 }

@@ -51,9 +51,8 @@ fn variables(machine: &str) -> Vec<(&'static str, String)> {
 }
 
 fn has_tools() -> bool {
-    let tools = command("unshare", "-n sh -c")
-        .arg("ip link && nft list tables && kcat -V")
-        .output();
+    let tools =
+        command("unshare", "-n sh -c").arg("ip link && nft list tables && kcat -V").output();
     tools.is_ok_and(|it| it.status.success())
 }
 
@@ -98,10 +97,7 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         outside.id()
     );
     gateway.configure(&fleet, &script);
-    outside.configure(
-        &fleet,
-        "ip address add 192.0.2.100/24 dev eth0; ip link set eth0 up",
-    );
+    outside.configure(&fleet, "ip address add 192.0.2.100/24 dev eth0; ip link set eth0 up");
     fleet.run("cert init");
     let mut nodes = Vec::new();
     for (n, host) in (1..).zip(&hosts) {
@@ -114,10 +110,7 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         );
         gateway.configure(&fleet, &script);
         let script = "ip link set eth0 up; ip route add default via 10.74.2.100";
-        host.configure(
-            &fleet,
-            &format!("ip address add {own}/24 dev eth0; {script}"),
-        );
+        host.configure(&fleet, &format!("ip address add {own}/24 dev eth0; {script}"));
         let voters = "--voters n1=10.74.2.1,n2=10.74.2.2 --logs t-0,t-1 --shards 1";
         fleet.run(&format!("init n{n} --cluster c --node n{n} {voters}"));
         fleet.run(&format!("cert issue --node n{n} --host {own},{public}"));
@@ -132,9 +125,7 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         let line = format!("{binary} --endpoints 10.74.2.1 --tls-cert certs/admin.crt {args}");
         gateway.command(&fleet, &line)
     };
-    eventually("the cluster is healthy", || {
-        feed(&mut admin("status"), b"").status.success()
-    });
+    eventually("the cluster is healthy", || feed(&mut admin("status"), b"").status.success());
     succeed(&mut admin("user password bob"), "correct-horse");
     for args in [
         "user grant bob read,append --topics t --groups g",
@@ -158,18 +149,13 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
         };
         eventually("both brokers are listed at their addresses", || {
             let listed = kcat("-L", "");
-            brokers
-                .iter()
-                .all(|it| listed.contains(&format!(" at {it}")))
+            brokers.iter().all(|it| listed.contains(&format!(" at {it}")))
         });
         for partition in 0..2 {
             expected.push(format!("{number}-{partition}"));
             kcat(&format!("-P -t t -p {partition}"), expected.last().unwrap());
         }
-        let read = kcat(
-            &format!("-G g{number} -o beginning -c {} t", expected.len()),
-            "",
-        );
+        let read = kcat(&format!("-G g{number} -o beginning -c {} t", expected.len()), "");
         let mut read = Vec::from_iter(read.lines());
         read.sort_unstable();
         assert_eq!(read, expected);

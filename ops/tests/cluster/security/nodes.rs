@@ -36,16 +36,11 @@ fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
                 }
             });
         assert!(
-            detail.ends_with(&format!(
-                "claims to be node n2, but its certificate is for {holder}"
-            )),
+            detail.ends_with(&format!("claims to be node n2, but its certificate is for {holder}")),
             "{detail}"
         );
     }
-    let misdialled = format!(
-        "--tls-cert certs/n1.crt --dial n2={}",
-        fleet.addresses["n3"]
-    );
+    let misdialled = format!("--tls-cert certs/n1.crt --dial n2={}", fleet.addresses["n3"]);
     serve(&mut fleet, "n1", &misdialled);
     await_log(&fleet, "n1", "is for node n3, not node n2");
     serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
@@ -55,29 +50,18 @@ fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
     let join = fleet.join_args("n4", "n4", &fleet.addresses["n4"]);
     let admin = fleet.tls.take();
     fleet.fails(8, &join, "add --tls-cert");
-    fleet.fails(
-        8,
-        &format!("{join} --tls-cert certs/n3.crt"),
-        "is for node n3, not n4",
-    );
-    eventually("n4 joins", || {
-        fleet.succeeds(&format!("{join} --tls-cert certs/n4.crt"))
-    });
+    fleet.fails(8, &format!("{join} --tls-cert certs/n3.crt"), "is for node n3, not n4");
+    eventually("n4 joins", || fleet.succeeds(&format!("{join} --tls-cert certs/n4.crt")));
     fleet.tls = admin;
     serve(&mut fleet, "n4", "--tls-cert certs/n4.crt");
     fleet.await_gossip();
     assert_eq!(fleet.json("gossip members")["encrypted"], true);
     super::change_once_reachable(&fleet, "member replace n3 n4");
     fleet.kill("n3");
-    eventually("n4 leads", || {
-        fleet.succeeds("leader transfer a --to n4 --yes")
-    });
+    eventually("n4 leads", || fleet.succeeds("leader transfer a --to n4 --yes"));
     assert!(fleet.run("read a") == data);
     let authors = fleet.column("member history", "operations", "by");
-    assert!(
-        authors.ends_with(&["node:n4".into(), "admin".into()]),
-        "{authors:?}"
-    );
+    assert!(authors.ends_with(&["node:n4".into(), "admin".into()]), "{authors:?}");
 }
 
 #[test]
@@ -88,11 +72,7 @@ fn a_plaintext_cluster_moves_to_tls_under_load() {
     names.iter().for_each(|name| issue_node(&fleet, name));
     let roll = |fleet: &mut Fleet, mode: &str| {
         for name in names {
-            serve(
-                fleet,
-                name,
-                &format!("--tls-cert certs/{name}.crt --tls-mode {mode}"),
-            );
+            serve(fleet, name, &format!("--tls-cert certs/{name}.crt --tls-mode {mode}"));
             fleet.await_health();
         }
     };
@@ -112,10 +92,7 @@ fn a_plaintext_cluster_moves_to_tls_under_load() {
 #[test]
 fn plaintext_beyond_loopback_gets_a_warning() {
     // The nodes listen on all addresses only inside a network namespace of their own.
-    if !ringwood_testing::command("unshare", "-rn true")
-        .status()
-        .is_ok_and(|it| it.success())
-    {
+    if !ringwood_testing::command("unshare", "-rn true").status().is_ok_and(|it| it.success()) {
         return skip("needs unshare and user namespaces");
     }
     let fleet = Fleet::init(1, "--logs a");
@@ -131,15 +108,9 @@ fn plaintext_beyond_loopback_gets_a_warning() {
         command
             .arg(current())
             .args(format!("serve n1 --listen 0.0.0.0:0 {args}").split_whitespace());
-        command
-            .current_dir(fleet.dir(""))
-            .stderr(fs::File::create(fleet.dir("n1.log")).unwrap());
+        command.current_dir(fleet.dir("")).stderr(fs::File::create(fleet.dir("n1.log")).unwrap());
         start(&mut command).end();
-        assert_eq!(
-            log_of(&fleet, "n1").contains("accepts plaintext, so anyone"),
-            warns,
-            "{args}"
-        );
+        assert_eq!(log_of(&fleet, "n1").contains("accepts plaintext, so anyone"), warns, "{args}");
     }
 }
 
@@ -155,17 +126,9 @@ fn stalled_handshakes_cause_no_election_and_stay_within_the_budget() {
     let leader = before["leader"].as_str().unwrap();
     let memory = |field| fleet.running[leader].memory_kib(field);
     let (address, resident) = (&fleet.addresses[leader], memory("VmRSS:"));
-    let hello = fleet
-        .load_tls("admin")
-        .connect(address)
-        .unwrap()
-        .encrypt(&[]);
+    let hello = fleet.load_tls("admin").connect(address).unwrap().encrypt(&[]);
     // Three full records of a handshake message that claims 65,000 bytes.
-    let record = [
-        &[0x16, 3, 1, 0x40, 0, 1, 0, 0xfd, 0xe8][..],
-        &[0; (16 << 10) - 4],
-    ]
-    .concat();
+    let record = [&[0x16, 3, 1, 0x40, 0, 1, 0, 0xfd, 0xe8][..], &[0; (16 << 10) - 4]].concat();
     let starts: [&[u8]; 4] = [b"", &hello[..20], &hello, &record.repeat(3)];
     let stall = |number: usize| {
         let mut stream = TcpStream::connect(address).unwrap();

@@ -83,10 +83,7 @@ impl Provider {
     }
 
     fn keys(&self, key: &str) -> Value {
-        let printed = succeed(
-            &mut self.openssl(&format!("rsa -in {key}.pem -noout -modulus")),
-            "",
-        );
+        let printed = succeed(&mut self.openssl(&format!("rsa -in {key}.pem -noout -modulus")), "");
         let digits = printed.trim().strip_prefix("Modulus=").unwrap();
         let byte = |at: usize| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap();
         let modulus = BASE64.encode(Vec::from_iter((0..256).map(byte)));
@@ -109,9 +106,7 @@ impl Provider {
         let (mut stream, mut head) = (BufReader::new(stream), String::new());
         while stream.read_line(&mut head)? > 2 {}
         let head = head.to_lowercase();
-        let size = head
-            .lines()
-            .find_map(|it| it.strip_prefix("content-length: "));
+        let size = head.lines().find_map(|it| it.strip_prefix("content-length: "));
         stream.read_exact(&mut vec![0; size.map_or(0, |it| it.parse().unwrap())])?;
         let key = *self.key.lock().unwrap();
         let body = key.and_then(|key| match head.split(' ').nth(1)? {
@@ -161,15 +156,8 @@ impl Setup {
         serve(&mut fleet, "n1", &flags);
         fleet.await_health();
         fleet.run("user grant oauth:app append --topics app");
-        let it = Self {
-            fleet,
-            provider,
-            broker,
-            http,
-        };
-        eventually("the keys are read", || {
-            it.metric("kafka_oauth_keys_time_seconds") > 0.0
-        });
+        let it = Self { fleet, provider, broker, http };
+        eventually("the keys are read", || it.metric("kafka_oauth_keys_time_seconds") > 0.0);
         Some(it)
     }
 
@@ -187,10 +175,7 @@ impl Setup {
         key: &str,
         changes: &Value,
     ) -> Option<SaslAuthenticateResponse> {
-        let message = format!(
-            "n,,\x01auth=Bearer {}\x01\x01",
-            self.provider.token(key, changes)
-        );
+        let message = format!("n,,\x01auth=Bearer {}\x01\x01", self.provider.token(key, changes));
         begin_login(raw, "OAUTHBEARER", message);
         end_login(raw)
     }
@@ -199,9 +184,7 @@ impl Setup {
     fn outlive_token(&self, name: &str, mut producer: Command) {
         let renewals = || self.metric("kafka_oauth_sessions_total{result=\"renewed\"}");
         let before = renewals();
-        let producer = producer
-            .current_dir(self.fleet.dir("certs"))
-            .stdin(Stdio::piped());
+        let producer = producer.current_dir(self.fleet.dir("certs")).stdin(Stdio::piped());
         let mut producer = Served(producer.spawn().unwrap());
         let (mut stdin, mut sent) = (producer.0.stdin.take().unwrap(), String::new());
         let mut send = || {
@@ -232,10 +215,7 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
     let (unchanged, cause) = (json!({}), |reply: Option<SaslAuthenticateResponse>| {
         reply.unwrap().error_message.unwrap().to_string()
     });
-    assert_ne!(
-        shake_hands(&mut Raw::connect(&it.broker), "OAUTHBEARER").0,
-        0
-    );
+    assert_ne!(shake_hands(&mut Raw::connect(&it.broker), "OAUTHBEARER").0, 0);
     for (changes, expected) in [
         (json!({"exp": now() - 1}), "expired"),
         (json!({"aud": "other"}), "another audience"),
@@ -246,10 +226,7 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
         assert!(found.contains(expected) && !is_served(&mut raw), "{found}");
     }
     // A user without rights may be about to get some, so its client has to try again.
-    assert_eq!(
-        it.log_in(&mut it.connect(), "old", &json!({"sub": "admin"})),
-        None
-    );
+    assert_eq!(it.log_in(&mut it.connect(), "old", &json!({"sub": "admin"})), None);
     let groups = |size| json!({"groups": "g".repeat(size)});
     assert_eq!(it.log_in(&mut it.connect(), "old", &groups(30_000)), None);
 
@@ -274,9 +251,7 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
             (0..3).for_each(|_| raw.send(9, &write(100).with_acks(0)));
             raw
         });
-    eventually("all are held", || {
-        it.metric("kafka_throttled_connections") == 4.0
-    });
+    eventually("all are held", || it.metric("kafka_throttled_connections") == 4.0);
     it.fleet.change("user delete oauth:gone");
     // The keys stay in use when a read fails.
     *it.provider.key.lock().unwrap() = None;
@@ -284,28 +259,18 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
     await_log(&it.fleet, "n1", "cannot read the OAuth provider's keys");
     assert!(it.metric("kafka_oauth_key_failures_total") >= 1.0);
     eventually("the session ends", || !is_served(&mut lapsed));
-    assert_eq!(
-        it.metric("kafka_oauth_sessions_total{result=\"expired\"}"),
-        1.0
-    );
+    assert_eq!(it.metric("kafka_oauth_sessions_total{result=\"expired\"}"), 1.0);
     assert!(!is_served(&mut deleted));
     set_quota(1e12);
     assert!(is_served(&mut patient));
-    assert_eq!(
-        it.log_in(&mut patient, "old", &unchanged)
-            .unwrap()
-            .error_code,
-        0
-    );
+    assert_eq!(it.log_in(&mut patient, "old", &unchanged).unwrap().error_code, 0);
     reading.send(12, &fetch("app", &[0], 1));
     assert!(reading.receive::<FetchRequest>(12).is_err());
     greedy.call(9, &produce("none", 0, record(vec![0; 16 << 20])));
     assert!(!is_served(&mut greedy));
-    it.fleet.await_read(
-        "app-0",
-        "the held records are stored, except the deleted user's",
-        |it| it.len() == 10,
-    );
+    it.fleet.await_read("app-0", "the held records are stored, except the deleted user's", |it| {
+        it.len() == 10
+    });
     let reply = it.log_in(&mut renewed, "old", &groups(20_000)).unwrap();
     assert!(reply.session_lifetime_ms > 500_000 && is_served(&mut renewed));
     let found = cause(it.log_in(&mut renewed, "old", &json!({"sub": "other"})));
@@ -316,10 +281,7 @@ fn a_token_admits_its_user_until_it_expires_and_keys_outlast_an_outage() {
     let reply = it.log_in(&mut it.connect(), "new", &unchanged);
     assert_eq!(reply.unwrap().error_code, 0);
     assert_eq!(it.log_in(&mut it.connect(), "old", &unchanged), None);
-    assert!(
-        !log_of(&it.fleet, "n1").contains("eyJ"),
-        "a token is logged"
-    );
+    assert!(!log_of(&it.fleet, "n1").contains("eyJ"), "a token is logged");
 }
 
 #[test]
@@ -353,15 +315,8 @@ fn librdkafka_and_the_java_client_renew_their_tokens_and_follow_a_new_key() {
     fs::write(it.fleet.dir("certs/java.properties"), settings).unwrap();
     let mut java = command("java", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp");
     java.arg(jars.join("*"))
-        .arg(format!(
-            "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={endpoint}"
-        ))
+        .arg(format!("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={endpoint}"))
         .args("org.apache.kafka.tools.ConsoleProducer --sync --timeout 0 --topic app".split(' '))
-        .args([
-            "--command-config",
-            "java.properties",
-            "--bootstrap-server",
-            &it.broker,
-        ]);
+        .args(["--command-config", "java.properties", "--bootstrap-server", &it.broker]);
     it.outlive_token("java", java);
 }

@@ -30,9 +30,7 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
         [get(web, "/").starts_with("HTTP/1.1 200"), is_served(broker)]
     };
     let open = |name, lifetime| {
-        fleet.run(&format!(
-            "cert issue --force --user bob --valid-for {lifetime}"
-        ));
+        fleet.run(&format!("cert issue --force --user bob --valid-for {lifetime}"));
         copy(&fleet, "bob", name);
         let mut tail = fleet.command(&format!("tail a --from 0 --tls-cert certs/{name}.crt"));
         let mut tail = Served(tail.stdout(Stdio::piped()).spawn().unwrap());
@@ -54,11 +52,7 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
     fleet.fails(5, "cert revoke certs/admin.crt --yes", "itself uses");
     fleet.fails(2, "cert revoke certs/ca.crt --yes", "a CA's certificate");
     let revoke = "cert revoke certs/leaked.crt --yes";
-    fleet.fails(
-        8,
-        &format!("{revoke} --tls-cert certs/bob.crt"),
-        "not an administrator",
-    );
+    fleet.fails(8, &format!("{revoke} --tls-cert certs/bob.crt"), "not an administrator");
     fleet.run(revoke);
     assert_ends(leaked);
     assert_eq!(served(&mut connect("leaked")), [false; 2]);
@@ -81,9 +75,7 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     };
     let await_reloads = |count| {
         let has_reloaded = |node| log_of(&fleet, node).matches("reloaded the TLS").count() >= count;
-        eventually("the nodes reload", || {
-            ["n1", "n2"].map(has_reloaded) == [true; 2]
-        });
+        eventually("the nodes reload", || ["n1", "n2"].map(has_reloaded) == [true; 2]);
     };
     let install = |from: &str, to: &str| copy(&fleet, &format!("../new/{from}"), to);
     let connect =
@@ -106,9 +98,7 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     let mut consumer = Stream::connect_as(&kafka, &fleet.dir("certs"), "leaked");
     assert!(is_served(&mut consumer));
     for (name, address) in &fleet.addresses {
-        fleet.run(&format!(
-            "cert issue --dir new --node {name} --host {address}"
-        ));
+        fleet.run(&format!("cert issue --dir new --node {name} --host {address}"));
         install(name, name);
     }
     await_reloads(2);
@@ -121,10 +111,7 @@ fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     eventually("the reader ends", || tail.0.try_wait().unwrap().is_some());
     assert_eq!(tail.0.wait().unwrap().code(), Some(8));
     await_reloads(3);
-    assert_eq!(
-        [served(&mut old), served(&mut new)],
-        [[false; 2], [true; 2]]
-    );
+    assert_eq!([served(&mut old), served(&mut new)], [[false; 2], [true; 2]]);
     fleet.feed("append t-0", "secret\n");
     assert!(consumer.receive::<FetchRequest>(11).is_err());
 }
@@ -134,9 +121,7 @@ fn a_node_whose_certificate_has_expired_hands_over_its_logs() {
     let fleet = secure_fleet(3, "--logs a", "--no-balance");
     crate::clocks::lead(&fleet, &["a"]);
     let address = &fleet.addresses["n3"];
-    fleet.run(&format!(
-        "cert issue --force --node n3 --host {address} --valid-for 6s"
-    ));
+    fleet.run(&format!("cert issue --force --node n3 --host {address} --valid-for 6s"));
     eventually("new clients refuse n3", || {
         let status = feed(&mut fleet.command("status"), b"");
         String::from_utf8_lossy(&status.stdout).contains("expired")
@@ -155,28 +140,16 @@ fn a_nodes_certificate_is_revoked_without_its_file_but_not_while_it_serves() {
     await_log(&fleet, "n2", "reloaded the TLS files");
     let list = fleet.json("cert list");
     let mut rows = list["certificates"].as_array().unwrap().iter();
-    let lost = rows.find(|it| it["file"].is_null()).unwrap()["id"]
-        .as_str()
-        .unwrap();
+    let lost = rows.find(|it| it["file"].is_null()).unwrap()["id"].as_str().unwrap();
     assert!(log_of(&fleet, "n1").contains(&format!("node n2 connects with certificate {lost}")));
-    assert!(
-        fleet
-            .change(&format!("cert revoke {lost}"))
-            .contains("of node n2")
-    );
+    assert!(fleet.change(&format!("cert revoke {lost}")).contains("of node n2"));
     fleet.await_health();
 
     fleet.signal("n3", rustix::process::Signal::STOP);
-    eventually("it is revoked", || {
-        fleet.succeeds("cert revoke certs/n3.crt --yes")
-    });
+    eventually("it is revoked", || fleet.succeeds("cert revoke certs/n3.crt --yes"));
     fleet.signal("n3", rustix::process::Signal::CONT);
     await_log(&fleet, "n1", "its certificate");
-    await_log(
-        &fleet,
-        "n3",
-        "refuses this node: not authorised: certificate",
-    );
+    await_log(&fleet, "n3", "refuses this node: not authorised: certificate");
     issue_node(&fleet, "n3");
     fleet.await_health();
 }

@@ -24,11 +24,7 @@ fn add_reader(fleet: &Fleet, user: &str) {
 fn wait_for_record(fleet: &Fleet, node: &str, user: &str, group: u32) -> (Raw, Fetch) {
     let identity = Identity::read(&fleet.dir(node)).unwrap();
     let mut raw = Raw::connect(&fleet.addresses[node], &fleet.load_tls(user), &identity);
-    let hello = Hello {
-        cluster: identity.cluster.0.to_le_bytes(),
-        version_max: 2,
-        ..hello()
-    };
+    let hello = Hello { cluster: identity.cluster.0.to_le_bytes(), version_max: 2, ..hello() };
     assert!(raw.call(&hello, |it| matches!(it, Message::Welcome(_))));
     let request = Fetch {
         group,
@@ -114,9 +110,7 @@ fn a_node_that_has_missed_a_revocation_withholds_later_records_without_the_catal
         add_reader(&fleet, user);
         let [mut web, mut broker] =
             [&http, &kafka].map(|it| Stream::connect_as(it, &fleet.dir("certs"), user));
-        eventually("the user reads", || {
-            get(&mut web, &page).starts_with("HTTP/1.1 200")
-        });
+        eventually("the user reads", || get(&mut web, &page).starts_with("HTTP/1.1 200"));
         broker.call(12, &request);
         (wait_for_record(&fleet, "n4", user, group), web, broker)
     });
@@ -147,12 +141,7 @@ fn a_node_that_has_missed_a_revocation_withholds_later_records_without_the_catal
         .map(|it| it.join().unwrap())
     });
     assert_eq!(served, [false; 3]);
-    assert!(
-        deleted["unconfirmed_nodes"]
-            .as_array()
-            .unwrap()
-            .contains(&json!("n4"))
-    );
+    assert!(deleted["unconfirmed_nodes"].as_array().unwrap().contains(&json!("n4")));
     let (_, mut web, mut broker) = carol;
     eventually("the other user reads", || {
         fetches(&mut broker) && get(&mut web, &page).contains("secret")

@@ -23,13 +23,7 @@ fn a_node_follows_a_link_to_a_whole_copy_of_any_age() {
     fleet.run("log alter a --tier=off");
     copy(&old, &new);
     // Each start replaces the claim, as five minutes do.
-    let claims = || {
-        Vec::from_iter(
-            old.list(".")
-                .into_iter()
-                .filter(|it| it.contains("/claims/")),
-        )
-    };
+    let claims = || Vec::from_iter(old.list(".").into_iter().filter(|it| it.contains("/claims/")));
     for _ in 0..2 {
         let before = claims();
         fleet.kill("n1");
@@ -63,24 +57,13 @@ fn a_lost_archive_stops_no_backup_and_can_be_abandoned() {
     remove_dir_all(&archive).unwrap();
     fleet.feed("append a", "3\n");
     let report = fleet.json("backup create backup");
-    assert!(
-        report["warnings"]
-            .to_string()
-            .contains("a later run checks"),
-        "{report}"
-    );
-    fleet.fails(
-        5,
-        "cluster set --take-over-archive --yes",
-        "--abandon-archive",
-    );
+    assert!(report["warnings"].to_string().contains("a later run checks"), "{report}");
+    fleet.fails(5, "cluster set --take-over-archive --yes", "--abandon-archive");
     fleet.fails(5, &format!("{set} --yes"), "--abandon-archive");
     fleet.fails(5, &abandon, "--yes");
     let plan = fleet.run(&format!("{abandon} --dry-run"));
     assert!(plan.contains("lose offsets 0 to 1 of a"), "{plan}");
-    eventually("the probe passes", || {
-        fleet.succeeds(&format!("{abandon} --yes"))
-    });
+    eventually("the probe passes", || fleet.succeeds(&format!("{abandon} --yes")));
     fleet.await_eviction("a");
     assert_eq!(fleet.run("read a"), "3\n");
     fleet.run("backup restore-log backup a --as b");
@@ -130,9 +113,7 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
     fleet.await_alarm("nothing is deleted");
     assert!(objects(&archive, ".").len() >= 2);
     fleet.run("cluster set --take-over-archive --yes");
-    eventually("the objects are deleted", || {
-        objects(&archive, ".").is_empty()
-    });
+    eventually("the objects are deleted", || objects(&archive, ".").is_empty());
 }
 
 #[test]
@@ -158,21 +139,12 @@ fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
     fleet.run("log trim a --before 3");
     await_waiting_deletions(&fleet);
     eventually("the new object goes", || objects(&archive, ".") == old);
-    let sizes = old
-        .iter()
-        .map(|it| archive.join(it).metadata().unwrap().len());
+    let sizes = old.iter().map(|it| archive.join(it).metadata().unwrap().len());
     let size = sizes.sum::<u64>().to_string();
     assert_eq!(fleet.json("status")["archive_waiting_bytes"], size);
-    let description = archive
-        .list(".")
-        .into_iter()
-        .find(|it| it.ends_with("/names/1"));
+    let description = archive.list(".").into_iter().find(|it| it.ends_with("/names/1"));
     let description = archive.join(description.unwrap());
-    let starts_at_3 = || {
-        std::fs::read_to_string(&description)
-            .unwrap()
-            .contains("\"start\":3")
-    };
+    let starts_at_3 = || std::fs::read_to_string(&description).unwrap().contains("\"start\":3");
     assert!(!starts_at_3());
     fleet.run("cluster set --archive-grace 1s");
     eventually("the new start is stored", starts_at_3);
@@ -198,9 +170,7 @@ fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() 
         point(&view.join("archive"), &shared);
         skip_journal_fill(&fleet.dir(name));
         let mut serve = fleet.command(&format!("serve ../{name} --spin never"));
-        fleet
-            .running
-            .insert(name.into(), start(serve.current_dir(view)));
+        fleet.running.insert(name.into(), start(serve.current_dir(view)));
     }
     fleet.await_health();
     fleet.set_archive(location);
@@ -210,21 +180,14 @@ fn a_node_that_finds_a_copy_of_the_archive_or_none_hands_over_its_tiered_logs() 
     let link = fleet.dir(&format!("view-{leader}/archive"));
     copy(&shared, &private);
     point(&link, &private);
-    await_failure(
-        &fleet,
-        &format!("cluster set --archive {location}"),
-        "finds another store",
-    );
+    await_failure(&fleet, &format!("cluster set --archive {location}"), "finds another store");
     archive_line(&fleet, "2");
     assert_eq!(objects(&shared, ".").len(), 2);
     point(&link, &shared);
     fleet.await_health();
 
     let next = fleet.json("log describe a")["leader"].clone();
-    point(
-        &fleet.dir(&format!("view-{}/archive", next.as_str().unwrap())),
-        &empty,
-    );
+    point(&fleet.dir(&format!("view-{}/archive", next.as_str().unwrap())), &empty);
     archive_line(&fleet, "3");
     assert_ne!(fleet.json("log describe a")["leader"], next);
     assert_eq!(fleet.run("read a"), "1\n2\n3\n");
@@ -252,18 +215,11 @@ fn a_log_with_one_replica_frees_nothing_while_the_other_nodes_are_silent() {
 #[test]
 fn the_records_of_a_corrupt_object_stay_on_the_disks() {
     let fleet = Fleet::start(1, "--logs a --shards 1");
-    let (archive, lines) = (
-        fleet.dir("archive"),
-        ("x".repeat(1 << 19) + "\n").repeat(34),
-    );
+    let (archive, lines) = (fleet.dir("archive"), ("x".repeat(1 << 19) + "\n").repeat(34));
     fleet.set_archive(archive.url());
     fleet.feed("append a", &lines);
     fleet.run("log alter a --tier");
-    let first = || {
-        objects(&archive, ".")
-            .into_iter()
-            .find(|it| !it.contains('#'))
-    };
+    let first = || objects(&archive, ".").into_iter().find(|it| !it.contains('#'));
     eventually("an object is uploaded", || first().is_some());
     // In place, because the node uploads again if its first look finds the object short.
     let path = archive.join(first().unwrap());
@@ -317,13 +273,9 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
     remove_dir_all(&running).unwrap();
     std::fs::rename(&stopped, &running).unwrap();
     fleet.serve("n1", "");
-    eventually("the copy takes over", || {
-        fleet.succeeds("cluster set --take-over-archive --yes")
-    });
+    eventually("the copy takes over", || fleet.succeeds("cluster set --take-over-archive --yes"));
     archive_line(&fleet, "2");
-    eventually("the replaced object is deleted", || {
-        !objects(&archive, ".").contains(&replaced)
-    });
+    eventually("the replaced object is deleted", || !objects(&archive, ".").contains(&replaced));
     copy(&archive, &lost);
     let folder = replaced.trim_start_matches("./").split('/').next().unwrap();
     // The old owner could have left a later log with the same name.
@@ -332,10 +284,7 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
         serde_json::from_slice(&std::fs::read(names.join("1")).unwrap()).unwrap();
     other["claim"] = 2.into();
     std::fs::write(names.join("9"), other.to_string()).unwrap();
-    let restore = format!(
-        "backup restore-log {} a --from-archive --id {folder}",
-        lost.url()
-    );
+    let restore = format!("backup restore-log {} a --from-archive --id {folder}", lost.url());
     for it in (objects(&lost, ".").iter()).filter(|it| it.contains("/0000000000-")) {
         let rival = format!("{}{:016x}", &it[..it.len() - 16], 7);
         std::fs::copy(lost.join(it), lost.join(rival)).unwrap();

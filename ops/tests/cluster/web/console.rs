@@ -10,9 +10,7 @@ use super::pages::browser;
 
 /// The offsets of a page's records.
 fn offsets(page: &Value) -> Vec<u64> {
-    let records = page["records"]
-        .as_array()
-        .unwrap_or_else(|| panic!("{page}"));
+    let records = page["records"].as_array().unwrap_or_else(|| panic!("{page}"));
     let offset = |it: &Value| it["offset"].as_str().unwrap().parse().unwrap();
     records.iter().map(offset).collect()
 }
@@ -30,9 +28,7 @@ fn the_detail_pages_show_topics_records_groups_and_leases() {
     let record = json!({ "offsets": [group, [[["orders", 1], committed]]] });
     fleet.feed("append __kafka_groups", &record.to_string());
     let mut command = browser(&http[0]);
-    command
-        .arg(current())
-        .env("RINGWOOD_ENDPOINTS", fleet.endpoints().join(","));
+    command.arg(current()).env("RINGWOOD_ENDPOINTS", fleet.endpoints().join(","));
     succeed(&mut command, "");
 }
 
@@ -43,22 +39,13 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
 
     let wide = "\"".repeat(10_000);
     let record = json!({ "key": wide, "text": wide, "headers": vec![[&wide[..200]; 2]; 100] });
-    fleet.feed(
-        "append large --input json",
-        &format!("{record}\n").repeat(30),
-    );
+    fleet.feed("append large --input json", &format!("{record}\n").repeat(30));
     assert_eq!(offsets(&page("large")), Vec::from_iter(5..30));
     assert!(page("large").to_string().len() < 512 << 10);
-    assert_eq!(
-        offsets(&page(&format!("large&before={}", u64::MAX))).len(),
-        25
-    );
+    assert_eq!(offsets(&page(&format!("large&before={}", u64::MAX))).len(), 25);
     assert!(offsets(&page(&format!("large&offset={}", u64::MAX))).is_empty());
     for query in ["from=-1", "from=1&before=2", "limit=1000"] {
-        assert_eq!(
-            get(&http[0], &format!("/api/records?log=large&{query}")).0,
-            400
-        );
+        assert_eq!(get(&http[0], &format!("/api/records?log=large&{query}")).0, 400);
     }
 
     // A search stops at its limit, and the next page continues it.
@@ -71,10 +58,7 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
     let first = page("large&text=needle&from=0");
     assert!(offsets(&first).is_empty());
     let next = first["next"].as_str().unwrap();
-    assert_eq!(
-        offsets(&page(&format!("large&text=needle&from={next}"))),
-        [100]
-    );
+    assert_eq!(offsets(&page(&format!("large&text=needle&from={next}"))), [100]);
 
     // This log is newer than the listener's list of logs.
     fleet.run("log create prices --compact --max-compaction-lag 1ms");
@@ -82,9 +66,7 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
     let lines =
         (0..3000).map(|at| format!("{}\n", json!({ "key": key(at).to_string(), "text": "" })));
     fleet.feed("append prices --input json", &String::from_iter(lines));
-    eventually("the log is compacted", || {
-        offsets(&page("prices")) == [0, 1000, 2000, 2999]
-    });
+    eventually("the log is compacted", || offsets(&page("prices")) == [0, 1000, 2000, 2999]);
     assert_eq!(offsets(&page("prices&from=1")), [1000, 2000, 2999]);
     assert_eq!(offsets(&page("prices&before=2000")), [0, 1000]);
     assert!(offsets(&page("prices&offset=7")).is_empty());
@@ -92,18 +74,8 @@ async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() 
     assert_eq!(offsets(&page("prices&text=1")), [1000, 2999]);
 
     let log = client.log_id("paid").unwrap();
-    let step = |step, counter| {
-        client.transact(
-            log,
-            step,
-            1,
-            0,
-            Ticket {
-                counter,
-                ..Ticket::default()
-            },
-        )
-    };
+    let step =
+        |step, counter| client.transact(log, step, 1, 0, Ticket { counter, ..Ticket::default() });
     fleet.feed("append paid", "before");
     step(TransactionStep::Begin, 1).await.unwrap();
     let batch = Batch::new(["aborted"]).sequenced(1, 0, 0).transactional();
@@ -143,18 +115,11 @@ fn without_a_certificate_only_the_chosen_audience_sees_records() {
         expect(headers, 403);
         assert_eq!(send(&http[0], "GET /api/log?name=a", headers, "").0, 200);
     }
-    assert!(
-        send(&http[0], "GET /api/group?name=g", &proxied, "")
-            .1
-            .contains("--http-records")
-    );
+    assert!(send(&http[0], "GET /api/group?name=g", &proxied, "").1.contains("--http-records"));
 
     for (audience, headers, expected) in [("nobody", &local, 403), ("anyone", &proxied, 200)] {
         fleet.kill("n1");
-        fleet.serve(
-            "n1",
-            &format!("--http {} --http-records {audience}", http[0]),
-        );
+        fleet.serve("n1", &format!("--http {} --http-records {audience}", http[0]));
         expect(headers, expected);
     }
     // Other web sites are refused whatever the audience.

@@ -13,9 +13,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
     let mut cluster = Cluster::start(3, "a,b,c");
     let first = cluster.http[0].clone();
     for address in &cluster.http {
-        eventually("the node is ready", || {
-            get(address, "/readyz") == (200, "ok\n".into())
-        });
+        eventually("the node is ready", || get(address, "/readyz") == (200, "ok\n".into()));
     }
     cluster.fleet.run("append a --count 500 --size 100");
     cluster.fleet.run("read a");
@@ -33,9 +31,7 @@ fn metrics_and_probes_follow_a_failover_and_a_lost_quorum() {
         scrape(&first).contains_key("peer_rtt_seconds{peer=\"n2\"}")
     });
 
-    eventually("n3 leads", || {
-        cluster.fleet.succeeds("leader transfer a --to n3 --yes")
-    });
+    eventually("n3 leads", || cluster.fleet.succeeds("leader transfer a --to n3 --yes"));
     cluster.fleet.kill("n3");
     cluster.fleet.run("append a --count 100 --size 1000");
     eventually("the failure shows", || {
@@ -93,13 +89,7 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     for path in ["/", "/metrics", "/api/cluster", "/api/records", "/readyz"] {
         for method in ["POST", "PUT", "DELETE"] {
             assert_eq!(
-                send(
-                    address,
-                    &format!("{method} {path}"),
-                    "host: localhost\r\n",
-                    ""
-                )
-                .0,
+                send(address, &format!("{method} {path}"), "host: localhost\r\n", "").0,
                 405
             );
         }
@@ -108,38 +98,20 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     let rebound = "host: rebound.example.com\r\n";
     for path in ["/", "/metrics", "/api/cluster"] {
         let (status, text) = send(address, &format!("GET {path}"), rebound, "");
-        assert!(
-            status == 403 && text.contains("--http-host"),
-            "{path}: {text}"
-        );
+        assert!(status == 403 && text.contains("--http-host"), "{path}: {text}");
     }
     assert_eq!(send(address, "GET /livez", rebound, "").0, 200);
-    assert_eq!(
-        send(
-            address,
-            "GET /api/cluster",
-            "sec-fetch-site: cross-site\r\n",
-            ""
-        )
-        .0,
-        403
-    );
+    assert_eq!(send(address, "GET /api/cluster", "sec-fetch-site: cross-site\r\n", "").0, 403);
 
     // The listener closes idle connections to admit new ones.
     let mut idle = Vec::from_iter((0..200).map(|_| connect(address)));
     assert_eq!(get(address, "/livez").0, 200);
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 
-    for args in [
-        format!("serve nowhere --http {address}"),
-        format!("sim --web {address}"),
-    ] {
+    for args in [format!("serve nowhere --http {address}"), format!("sim --web {address}")] {
         let output = feed(&mut command(current(), &args), b"");
         assert_eq!(output.status.code(), Some(5));
-        assert!(
-            stderr(&output).contains("Address already in use"),
-            "{output:?}"
-        );
+        assert!(stderr(&output).contains("Address already in use"), "{output:?}");
     }
 }
 
@@ -157,19 +129,10 @@ fn the_simulator_refuses_other_origins_and_bad_commands_and_bounds_its_sessions(
     let session = serde_json::from_str::<Value>(&reply).unwrap()["session"].clone();
 
     for (headers, expected) in [
-        (
-            format!("{json}host: {address}\r\norigin: http://example.com\r\n"),
-            403,
-        ),
-        (
-            format!("{json}host: {address}\r\norigin: http://127.0.0.1:1\r\n"),
-            403,
-        ),
+        (format!("{json}host: {address}\r\norigin: http://example.com\r\n"), 403),
+        (format!("{json}host: {address}\r\norigin: http://127.0.0.1:1\r\n"), 403),
         (format!("{json}host: {address}\r\norigin: null\r\n"), 403),
-        (
-            format!("{json}host: example.com\r\norigin: http://example.com\r\n"),
-            403,
-        ),
+        (format!("{json}host: example.com\r\norigin: http://example.com\r\n"), 403),
         (format!("{json}sec-fetch-site: same-site\r\n"), 403),
         // An HTML form on another site can send this type without a preflight request.
         ("content-type: text/plain\r\n".to_owned(), 415),

@@ -16,14 +16,8 @@ pub(super) fn browser(script: &str) -> Option<impl FnOnce(&str) -> Command> {
     }
     Some(move |address: &str| {
         let mut command = Command::new(node);
-        let scheme = if address.contains("://") {
-            ""
-        } else {
-            "http://"
-        };
-        command
-            .arg(source("tests/web").join(script))
-            .arg(format!("{scheme}{address}/"));
+        let scheme = if address.contains("://") { "" } else { "http://" };
+        command.arg(source("tests/web").join(script)).arg(format!("{scheme}{address}/"));
         command.env("CHROMIUM", chromium);
         command
     })
@@ -38,11 +32,7 @@ fn the_live_page_shows_load_an_operation_a_failover_and_lost_contact() {
     let mut cluster = Cluster::start(3, &format!("orders,payments,{}", logs.join(",")));
     cluster.fleet.join("n4", "");
     let mut command = browser(&cluster.http[0]);
-    let pids = cluster
-        .fleet
-        .running
-        .values()
-        .map(|it| it.0.id().to_string());
+    let pids = cluster.fleet.running.values().map(|it| it.0.id().to_string());
     command
         .arg(current())
         .args(pids)
@@ -55,18 +45,11 @@ fn ten_thousand_logs_add_few_series_and_leave_the_page_usable() {
     let cluster = Cluster::start(1, "log-0");
     let before = scrape(&cluster.http[0]).len();
     let names = Vec::from_iter((1..10_000).map(|it| format!("log-{it}")));
-    cluster
-        .fleet
-        .run(&format!("log create {} --timeout 120s", names.join(" ")));
-    eventually("all logs are led", || {
-        cluster.sum("replicas{state=\"leader\"}") == 10_000.0
-    });
+    cluster.fleet.run(&format!("log create {} --timeout 120s", names.join(" ")));
+    eventually("all logs are led", || cluster.sum("replicas{state=\"leader\"}") == 10_000.0);
     let after = scrape(&cluster.http[0]).len();
     // Only the 50 largest logs have a series for their size.
-    assert!(
-        after == before + 49 && after <= 500,
-        "{before} series, then {after}"
-    );
+    assert!(after == before + 49 && after <= 500, "{before} series, then {after}");
     if let Some(browser) = browser("large.js") {
         succeed(&mut browser(&cluster.http[0]), "");
     }

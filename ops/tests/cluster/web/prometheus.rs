@@ -17,27 +17,17 @@ fn promtool_accepts_the_alert_rules_and_each_fires_in_its_test() {
     let Some(promtool) = tool("promtool") else {
         return;
     };
-    for args in [
-        "check rules --lint-fatal alerts.yml",
-        "test rules alerts.test.yml",
-    ] {
+    for args in ["check rules --lint-fatal alerts.yml", "test rules alerts.test.yml"] {
         succeed(
-            Command::new(&promtool)
-                .args(args.split(' '))
-                .current_dir(source("monitoring")),
+            Command::new(&promtool).args(args.split(' ')).current_dir(source("monitoring")),
             "",
         );
     }
     let read = |name| std::fs::read_to_string(source(name)).unwrap();
     let tests = read("monitoring/alerts.test.yml");
-    for name in read("monitoring/alerts.yml")
-        .lines()
-        .filter_map(|it| it.split("- alert: ").nth(1))
+    for name in read("monitoring/alerts.yml").lines().filter_map(|it| it.split("- alert: ").nth(1))
     {
-        assert!(
-            tests.contains(&format!("alertname: {name}\n")),
-            "{name} has no test"
-        );
+        assert!(tests.contains(&format!("alertname: {name}\n")), "{name} has no test");
     }
 }
 
@@ -52,9 +42,7 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     cluster.fleet.run("log create __kafka_groups");
     let committed = json!({ "log": 1, "offset": 40, "metadata": "" });
     let record = json!({ "offsets": [GROUP, [[["orders", 0], committed]]] });
-    cluster
-        .fleet
-        .feed("append __kafka_groups", &record.to_string());
+    cluster.fleet.feed("append __kafka_groups", &record.to_string());
 
     cluster.fleet.run("log create prices --compact");
     cluster.fleet.run("backup create backups");
@@ -70,28 +58,15 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     });
     std::fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
     let mut command = Command::new(prometheus);
-    command.args([
-        "--config.file=prometheus.yml",
-        "--storage.tsdb.path=data",
-        "--log.level=error",
-    ]);
-    command
-        .arg(format!("--web.listen-address={address}"))
-        .current_dir(dir.path());
+    command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
+    command.arg(format!("--web.listen-address={address}")).current_dir(dir.path());
     let _server = Served(command.stdout(Stdio::null()).spawn().unwrap());
-    eventually("Prometheus listens", || {
-        TcpStream::connect(&address).is_ok()
-    });
+    eventually("Prometheus listens", || TcpStream::connect(&address).is_ok());
     let query = |expression: &str| {
-        let escaped: String = expression
-            .bytes()
-            .map(|byte| format!("%{byte:02x}"))
-            .collect();
+        let escaped: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
         get_json(&address, &format!("/api/v1/query?query={escaped}"))["data"]["result"][0].clone()
     };
-    eventually("all nodes are scraped", || {
-        query("sum(up)")["value"][1] == "3"
-    });
+    eventually("all nodes are scraped", || query("sum(up)")["value"][1] == "3");
     for series in [
         "lag_records",
         "topic_lag_records{topic='orders'}",
@@ -106,17 +81,9 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     let dashboard = std::fs::read_to_string(source("monitoring/dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
-    for target in panels
-        .iter()
-        .flat_map(|panel| panel["targets"].as_array().unwrap())
-    {
-        let expression = target["expr"]
-            .as_str()
-            .unwrap()
-            .replace("$__rate_interval", "1m");
-        let expression = expression
-            .replace("$job", "ringwood")
-            .replace("$instance", ".*");
+    for target in panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap()) {
+        let expression = target["expr"].as_str().unwrap().replace("$__rate_interval", "1m");
+        let expression = expression.replace("$job", "ringwood").replace("$instance", ".*");
         eventually(&expression, || query(&expression).is_object());
     }
     let rules = std::fs::read_to_string(source("monitoring/alerts.yml")).unwrap();
@@ -131,24 +98,14 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     for address in &cluster.http {
         let text = get(address, "/metrics").1;
         succeed(Command::new(&promtool).args(["check", "metrics"]), &text);
-        for name in text
-            .lines()
-            .filter_map(|it| it.strip_prefix("# TYPE ringwood_")?.split(' ').next())
+        for name in
+            text.lines().filter_map(|it| it.strip_prefix("# TYPE ringwood_")?.split(' ').next())
         {
-            assert!(
-                manual.contains(&format!("`{name}")),
-                "{name} is not documented"
-            );
+            assert!(manual.contains(&format!("`{name}")), "{name} is not documented");
         }
     }
     assert_eq!(
-        send(
-            &cluster.http[0],
-            "GET /metrics",
-            "host: metrics.example.com:80\r\n",
-            ""
-        )
-        .0,
+        send(&cluster.http[0], "GET /metrics", "host: metrics.example.com:80\r\n", "").0,
         200
     );
     assert!(scrape(&cluster.http[0]).len() <= 500);

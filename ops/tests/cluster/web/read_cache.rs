@@ -22,10 +22,7 @@ fn value(offset: usize) -> Vec<u8> {
 fn produce(broker: &str, offsets: std::ops::Range<usize>) {
     let mut raw = Raw::connect(broker);
     for offset in offsets {
-        assert_eq!(
-            raw.produce("t", 0, kafka::record(value(offset))).error_code,
-            0
-        );
+        assert_eq!(raw.produce("t", 0, kafka::record(value(offset))).error_code, 0);
     }
 }
 
@@ -33,50 +30,26 @@ fn produce(broker: &str, offsets: std::ops::Range<usize>) {
 fn receive(raw: &mut Raw, from: usize) -> usize {
     let response = raw.receive::<FetchRequest>(11).unwrap();
     let records = kafka::records(&response.responses[0].partitions[0]);
-    assert!(
-        (from..)
-            .zip(&records)
-            .all(|(at, it)| it.value.as_deref() == Some(&value(at)))
-    );
+    assert!((from..).zip(&records).all(|(at, it)| it.value.as_deref() == Some(&value(at))));
     from + records.len()
 }
 
 fn page_faults(node: &Served) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{}/stat", node.0.id())).unwrap();
-    stat.rsplit(") ")
-        .next()
-        .unwrap()
-        .split(' ')
-        .nth(7)
-        .unwrap()
-        .parse()
-        .unwrap()
+    stat.rsplit(") ").next().unwrap().split(' ').nth(7).unwrap().parse().unwrap()
 }
 
 /// The node sees a machine whose free memory the test sets.
 #[test]
 fn written_records_are_served_from_memory_until_the_machine_needs_it() {
-    if !command("unshare", "-rm true")
-        .status()
-        .is_ok_and(|it| it.success())
-    {
+    if !command("unshare", "-rm true").status().is_ok_and(|it| it.success()) {
         return skip("needs a mount namespace, for a private /proc/meminfo");
     }
-    let (mut fleet, http, broker) = (
-        Fleet::init(1, "--logs t-0"),
-        unused_address(),
-        unused_address(),
-    );
+    let (mut fleet, http, broker) =
+        (Fleet::init(1, "--logs t-0"), unused_address(), unused_address());
     let meminfo = fleet.dir("meminfo");
     let set_free = |gib: u64| {
-        fs::write(
-            &meminfo,
-            format!(
-                "MemTotal: {} kB\nMemAvailable: {} kB\n",
-                16 << 20,
-                gib << 20
-            ),
-        )
+        fs::write(&meminfo, format!("MemTotal: {} kB\nMemAvailable: {} kB\n", 16 << 20, gib << 20))
     };
     set_free(8).unwrap();
     skip_journal_fill(&fleet.dir("n1"));
@@ -88,18 +61,8 @@ fn written_records_are_served_from_memory_until_the_machine_needs_it() {
         "serve",
         "n1",
     ]);
-    serve.args([
-        "--spin=never",
-        "--memory=4GiB",
-        "--http",
-        &http,
-        "--kafka",
-        &broker,
-    ]);
-    fleet.running.insert(
-        "n1".into(),
-        start(serve.current_dir(meminfo.parent().unwrap())),
-    );
+    serve.args(["--spin=never", "--memory=4GiB", "--http", &http, "--kafka", &broker]);
+    fleet.running.insert("n1".into(), start(serve.current_dir(meminfo.parent().unwrap())));
     fleet.await_health();
     produce(&broker, 0..1000);
 
@@ -108,23 +71,11 @@ fn written_records_are_served_from_memory_until_the_machine_needs_it() {
         raw.send(11, &kafka::fetch("t", &[at as i64], 1 << 20));
         at = receive(&mut raw, at);
     }
-    assert!(
-        fleet
-            .command("read t-0")
-            .stdout(Stdio::null())
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(fleet.command("read t-0").stdout(Stdio::null()).status().unwrap().success());
     assert!(page_faults(&fleet.running["n1"]) - faults < 10.0 * 500.0);
-    eventually("the reads are counted", || {
-        scrape(&http)["read_bytes_total"] >= 500e6
-    });
+    eventually("the reads are counted", || scrape(&http)["read_bytes_total"] >= 500e6);
     let metrics = scrape(&http);
-    assert!(
-        metrics["read_disk_bytes_total"] < 0.02 * 500e6,
-        "{metrics:?}"
-    );
+    assert!(metrics["read_disk_bytes_total"] < 0.02 * 500e6, "{metrics:?}");
     assert_eq!(metrics["read_copied_bytes_total"], 0.0);
     assert!(metrics["kafka_fetched_bytes_total{path=\"copied\"}"] < 100e3);
 
@@ -142,15 +93,9 @@ fn written_records_are_served_from_memory_until_the_machine_needs_it() {
 
 #[test]
 fn stalled_readers_give_the_cache_its_memory_back_and_get_their_records() {
-    let (mut fleet, http, broker) = (
-        Fleet::init(1, "--logs t-0"),
-        unused_address(),
-        unused_address(),
-    );
-    fleet.serve(
-        "n1",
-        &format!("--http {http} --kafka {broker} --memory 992MiB --read-cache 0"),
-    );
+    let (mut fleet, http, broker) =
+        (Fleet::init(1, "--logs t-0"), unused_address(), unused_address());
+    fleet.serve("n1", &format!("--http {http} --kafka {broker} --memory 992MiB --read-cache 0"));
     fleet.await_health();
     produce(&broker, 0..60);
     // More than the sockets' buffers take.
@@ -169,13 +114,7 @@ fn stalled_readers_give_the_cache_its_memory_back_and_get_their_records() {
     for at in 0..7 {
         assert!(receive(&mut consumer, 32 + 4 * at) > 32 + 4 * at);
         let (_, found) = native.fetched();
-        assert!(
-            found
-                .records
-                .iter()
-                .map(|it| it.0)
-                .eq(4 * at as u64..4 * at as u64 + 4)
-        );
+        assert!(found.records.iter().map(|it| it.0).eq(4 * at as u64..4 * at as u64 + 4));
     }
 }
 
@@ -193,19 +132,12 @@ fn four_readers_cause_one_disk_read_and_a_deletion_frees_it() {
     for _ in 0..4 {
         fleet.run("read a");
     }
-    eventually("the reads are counted", || {
-        scrape(&http)["read_bytes_total"] >= 32e6
-    });
+    eventually("the reads are counted", || scrape(&http)["read_bytes_total"] >= 32e6);
     let metrics = scrape(&http);
-    assert!(
-        (7e6..12e6).contains(&metrics["read_disk_bytes_total"]),
-        "{metrics:?}"
-    );
+    assert!((7e6..12e6).contains(&metrics["read_disk_bytes_total"]), "{metrics:?}");
     assert!(metrics["read_cache_hit_bytes_total"] >= 24e6);
     assert!(metrics["read_cache_bytes"] >= 8e6);
     assert_eq!(metrics["read_cache_limit_bytes"], f64::from(48 << 20));
     fleet.change("log delete a");
-    eventually("the cache is freed", || {
-        scrape(&http)["read_cache_bytes"] < 1e6
-    });
+    eventually("the cache is freed", || scrape(&http)["read_cache_bytes"] < 1e6);
 }

@@ -37,40 +37,25 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
             "%{http_code}",
         ]);
         if let Some(user) = user {
-            command.args([
-                "--cert",
-                &format!("{user}.crt"),
-                "--key",
-                &format!("{user}.key"),
-            ]);
+            command.args(["--cert", &format!("{user}.crt"), "--key", &format!("{user}.key")]);
         }
-        let output = command
-            .arg(format!("https://{address}{path}"))
-            .output()
-            .unwrap();
+        let output = command.arg(format!("https://{address}{path}")).output().unwrap();
         let mut text = String::from_utf8(output.stdout).unwrap();
         (text.split_off(text.len() - 3).parse::<u16>().unwrap(), text)
     };
 
     for path in ["/livez", "/readyz"] {
-        eventually("probes pass", || {
-            get(address, path).0 == 200 && https(None, path).0 == 200
-        });
+        eventually("probes pass", || get(address, path).0 == 200 && https(None, path).0 == 200);
     }
     admin("cert issue --user viewer", "");
     admin("cert init --dir other", "");
     for path in ["/", "/metrics", "/api/cluster", "/api/records?log=log-0"] {
         let (status, text) = get(address, path);
-        assert!(
-            status == 401 && text.contains("requires TLS"),
-            "{path}: {text}"
-        );
+        assert!(status == 401 && text.contains("requires TLS"), "{path}: {text}");
         assert_eq!(https(None, path).0, 401);
         assert_eq!(https(Some("viewer"), path).0, 403);
         assert_eq!(https(Some("../other/admin"), path).0, 0);
-        eventually("the administrator is served", || {
-            https(Some("admin"), path).0 == 200
-        });
+        eventually("the administrator is served", || https(Some("admin"), path).0 == 200);
     }
 
     admin("log create __kafka_groups", "");
@@ -81,21 +66,14 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     }
     admin("user grant viewer read --groups bill", "");
     let has_lag = |user, group: &str| {
-        https(Some(user), "/metrics")
-            .1
-            .contains(&format!("{{group=\"{group}\"}}"))
+        https(Some(user), "/metrics").1.contains(&format!("{{group=\"{group}\"}}"))
     };
-    eventually("the lag shows", || {
-        has_lag("admin", "secret") && has_lag("viewer", "billing")
-    });
+    eventually("the lag shows", || has_lag("admin", "secret") && has_lag("viewer", "billing"));
     assert!(!has_lag("viewer", "secret"));
     let names_topic = |user| https(Some(user), "/metrics").1.contains("topic=\"log\"");
     assert!(names_topic("admin") && !names_topic("viewer"));
     admin("cert issue --user scraper", "");
-    admin(
-        "user grant scraper describe --groups * --topics log --exact",
-        "",
-    );
+    admin("user grant scraper describe --groups * --topics log --exact", "");
     assert!(has_lag("scraper", "secret") && names_topic("scraper"));
     assert_eq!(https(Some("scraper"), "/api/records?log=log-0").0, 403);
     let page = |user| serde_json::from_str::<Value>(&https(Some(user), "/api/cluster").1).unwrap();
@@ -124,11 +102,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     };
     expect("admin", [1, 2, 2], 1);
     expect("viewer", [0, 1, 0], 0);
-    assert!(
-        https(Some("viewer"), "/api/groups?search=log")
-            .1
-            .contains(r#""matching":0"#)
-    );
+    assert!(https(Some("viewer"), "/api/groups?search=log").1.contains(r#""matching":0"#));
     assert_eq!(status("log?name=log-0"), 200);
     for path in [
         "records?log=log-0",
@@ -141,36 +115,20 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     }
     admin("user grant viewer append --logs log --leases jobs/", "");
     expect("viewer", [1, 1, 1], 0);
-    assert_eq!(
-        [status("topic?name=log"), status("records?log=log-0")],
-        [200, 403]
-    );
+    assert_eq!([status("topic?name=log"), status("records?log=log-0")], [200, 403]);
     admin("user grant viewer read --logs log-0", "");
-    eventually("one partition is readable", || {
-        status("records?log=log-0") == 200
-    });
+    eventually("one partition is readable", || status("records?log=log-0") == 200);
     expect("viewer", [1, 1, 1], 0);
     if let Some(browser) = browser("secure.js") {
         let mut command = browser(&format!("https://{address}"));
-        succeed(
-            command
-                .arg(&certs)
-                .env("NODE_EXTRA_CA_CERTS", certs.join("ca.crt")),
-            "",
-        );
+        succeed(command.arg(&certs).env("NODE_EXTRA_CA_CERTS", certs.join("ca.crt")), "");
     }
     admin("user grant viewer read --logs *", "");
     expect("viewer", [1, 1, 1], 1);
-    for (log, expected) in [
-        ("prices", 200),
-        ("prices@kept", 404),
-        ("__kafka_groups", 403),
-    ] {
+    for (log, expected) in [("prices", 200), ("prices@kept", 404), ("__kafka_groups", 403)] {
         assert_eq!(status(&format!("records?log={log}")), expected, "{log}");
     }
 
     admin("user delete viewer --yes", "");
-    eventually("the user is refused", || {
-        https(Some("viewer"), "/metrics").0 == 403
-    });
+    eventually("the user is refused", || https(Some("viewer"), "/metrics").0 == 403);
 }

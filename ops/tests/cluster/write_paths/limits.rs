@@ -8,12 +8,8 @@ use ringwood_testing::stderr;
 
 use super::*;
 
-const SHARING: Workload = Workload {
-    log_count: 6,
-    record_size: 32 << 10,
-    record_count: 720,
-    watched: "shared",
-};
+const SHARING: Workload =
+    Workload { log_count: 6, record_size: 32 << 10, record_count: 720, watched: "shared" };
 
 impl Campaign {
     /// Starts the nodes, and writes until the first has watched files.
@@ -34,17 +30,12 @@ impl Campaign {
     }
 
     fn succeeds(&self, args: &str) -> bool {
-        feed(&mut self.nodes.client(current(), args), b"")
-            .status
-            .success()
+        feed(&mut self.nodes.client(current(), args), b"").status.success()
     }
 
     /// The exit code of a scrub, and the first node's counts of found and repaired damage.
     fn scrub(&self) -> (i32, u64, u64) {
-        let output = feed(
-            &mut self.nodes.client(current(), "scrub --wait -o json"),
-            b"",
-        );
+        let output = feed(&mut self.nodes.client(current(), "scrub --wait -o json"), b"");
         let node = &json(&output)["nodes"][0];
         let [found, repaired] = ["damage_found", "damage_healed"].map(|it| number(&node[it]));
         (output.status.code().unwrap(), found, repaired)
@@ -75,11 +66,7 @@ fn a_scrub_repairs_a_ruined_table_and_names_what_it_cannot_repair() {
     ruin(&table);
     let report = document(&["verify"], &dir, 4);
     assert!(table.ends_with(report["bad"][0]["file"].as_str().unwrap()));
-    document(
-        &["verify", "--repair-from", &campaign.nodes.addresses[0]],
-        &dir,
-        0,
-    );
+    document(&["verify", "--repair-from", &campaign.nodes.addresses[0]], &dir, 0);
 
     campaign.start(0);
     campaign.nodes.await_health(current());
@@ -88,10 +75,7 @@ fn a_scrub_repairs_a_ruined_table_and_names_what_it_cannot_repair() {
     assert_eq!(campaign.scrub(), (4, 2, 0));
     let status = feed(&mut campaign.nodes.client(current(), "status"), b"");
     let text = stderr(&status) + &String::from_utf8_lossy(&status.stdout);
-    assert!(
-        text.contains("pins is damaged") && text.contains("journal-1 is damaged"),
-        "{text}"
-    );
+    assert!(text.contains("pins is damaged") && text.contains("journal-1 is damaged"), "{text}");
 }
 
 #[test]
@@ -100,11 +84,7 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
     let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {
         return;
     };
-    let workload = Workload {
-        log_count: 1,
-        record_count: 4_400,
-        ..SHARING
-    };
+    let workload = Workload { log_count: 1, record_count: 4_400, ..SHARING };
     let mut campaign = Campaign::written(home, Some(disks), 3, workload);
     campaign.check(0);
     campaign.stop(0);
@@ -119,19 +99,9 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
     };
     free(12);
     campaign.start(0);
-    let status = || {
-        json(&feed(
-            &mut campaign.nodes.client(current(), "status -o json"),
-            b"",
-        ))
-    };
-    eventually("the first node has started", || {
-        !status()["nodes"][0]["scrub"].is_null()
-    });
-    let refusal = feed(
-        &mut campaign.nodes.client(current(), "node safe-to-stop n2"),
-        b"",
-    );
+    let status = || json(&feed(&mut campaign.nodes.client(current(), "status -o json"), b""));
+    eventually("the first node has started", || !status()["nodes"][0]["scrub"].is_null());
+    let refusal = feed(&mut campaign.nodes.client(current(), "node safe-to-stop n2"), b"");
     assert!(!refusal.status.success(), "{refusal:?}");
 
     free(63);
@@ -140,30 +110,20 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
     });
     // The new segment can fill the disk, which would make a stop unsafe too.
     free(16);
-    eventually("a stop is safe", || {
-        campaign.succeeds("node safe-to-stop n2")
-    });
+    eventually("a stop is safe", || campaign.succeeds("node safe-to-stop n2"));
     campaign.check(0);
 }
 
 #[test]
 fn a_node_restarts_with_few_files_and_a_scrub_replaces_a_ruined_pack() {
-    let workload = Workload {
-        log_count: 1_000,
-        record_size: 4 << 10,
-        record_count: 6,
-        watched: "packs",
-    };
+    let workload =
+        Workload { log_count: 1_000, record_size: 4 << 10, record_count: 6, watched: "packs" };
     let mut campaign = Campaign::new(tempdir(), None, 1, workload);
     // A file in place of the directory keeps the node from sharing its journal.
     let obstacle = campaign.nodes.dirs[0].join("shared");
     fs::write(&obstacle, "").unwrap();
     // The first writes create the segments, and later ones are packed.
-    let find = |it: &Campaign| {
-        it.files(0, "")
-            .into_iter()
-            .rfind(|it| size_of(it) > 32 << 10)
-    };
+    let find = |it: &Campaign| it.files(0, "").into_iter().rfind(|it| size_of(it) > 32 << 10);
     let is_packed = (0..DAMAGE_ATTEMPTS).any(|_| {
         campaign.cycle(&[], Duration::ZERO, false);
         find(&campaign).is_some()
@@ -192,33 +152,19 @@ fn an_idle_shard_frees_dead_space_when_others_fill_the_disk_and_dump_reads_the_r
     let Some(disks) = file_systems_of_size(home.path(), 1, 2 << 30) else {
         return;
     };
-    let workload = Workload {
-        record_count: 2_000,
-        ..SHARING
-    };
+    let workload = Workload { record_count: 2_000, ..SHARING };
     let mut campaign = Campaign::written(home, Some(disks), 1, workload);
     // Too little for a copy to be worth it.
     assert!(campaign.succeeds("log delete log-5 --yes"));
-    eventually("its segments are deleted", || {
-        !campaign.nodes.dirs[0].join("log-6").exists()
-    });
+    eventually("its segments are deleted", || !campaign.nodes.dirs[0].join("log-6").exists());
     std::thread::sleep(Duration::from_secs(1));
     campaign.disks.as_ref().unwrap()[0].fill();
     let is_punched = |it: &PathBuf| {
-        it.metadata()
-            .is_ok_and(|it| 512 * it.blocks() < JOURNAL_FILE_SIZE / 16 * 15)
+        it.metadata().is_ok_and(|it| 512 * it.blocks() < JOURNAL_FILE_SIZE / 16 * 15)
     };
-    eventually("holes are punched", || {
-        campaign.files(0, ".journal").iter().any(is_punched)
-    });
+    eventually("holes are punched", || campaign.files(0, ".journal").iter().any(is_punched));
     campaign.stop(0);
-    let lines = dump(
-        &campaign
-            .files(0, ".journal")
-            .into_iter()
-            .find(is_punched)
-            .unwrap(),
-    );
+    let lines = dump(&campaign.files(0, ".journal").into_iter().find(is_punched).unwrap());
     assert!(lines.len() > 20 && lines.iter().all(|it| it["kind"] == "block"));
 }
 
@@ -239,12 +185,7 @@ fn a_start_gives_a_cloned_spare_journal_file_its_own_blocks() {
     succeed(copy.arg(path("journal-1.next")).arg(path("../copy")), "");
     let _served = nodes.serve_all(current(), "--spin never");
     disk.fill();
-    let spare = fs::File::options()
-        .write(true)
-        .open(path("journal-1.next"))
-        .unwrap();
-    let written = spare
-        .write_all_at(&zeros, 0)
-        .and_then(|()| spare.sync_all());
+    let spare = fs::File::options().write(true).open(path("journal-1.next")).unwrap();
+    let written = spare.write_all_at(&zeros, 0).and_then(|()| spare.sync_all());
     assert!(written.is_ok(), "{written:?}");
 }

@@ -5,14 +5,7 @@ use crate::catalog::access::acl::{CLUSTER_NAME, Kind, Operation};
 use crate::topology::Level;
 
 fn acl(user: &str, operation: Operation, kind: Kind, name: &str) -> Acl {
-    Acl {
-        user,
-        kind,
-        name,
-        is_prefix: false,
-        operation,
-    }
-    .owned()
+    Acl { user, kind, name, is_prefix: false, operation }.owned()
 }
 
 fn access(
@@ -52,26 +45,15 @@ fn acls_read_back_and_allow_what_a_scan_of_them_allows() {
         let [new, asked] = [3, 5].map(|size| {
             let name = String::from_iter((0..=below(size)).map(|_| ['a', 'é', 'è', '*'][below(4)]));
             let (user, operation) = (["bob", "eve", "*"][below(3)], Operation::LIST[below(3)]);
-            Acl {
-                is_prefix: below(3) > 0,
-                ..acl(user, operation, Kind::LIST[below(2)], &name)
-            }
+            Acl { is_prefix: below(3) > 0, ..acl(user, operation, Kind::LIST[below(2)], &name) }
         });
         model.insert(new.clone());
         policy.change(&AccessChange::AddAcl(new));
-        if let Some(old) = model
-            .iter()
-            .nth(below(50))
-            .cloned()
-            .filter(|_| model.len() > 30)
-        {
+        if let Some(old) = model.iter().nth(below(50)).cloned().filter(|_| model.len() > 30) {
             model.remove(&old);
             policy.change(&AccessChange::RemoveAcl(old));
         }
-        assert_eq!(
-            BTreeSet::from_iter(policy.acls(None).map(|it| it.owned())),
-            model
-        );
+        assert_eq!(BTreeSet::from_iter(policy.acls(None).map(|it| it.owned())), model);
         let expected = model.iter().any(|it| {
             let matches = match it.is_prefix {
                 true => asked.name.starts_with(&it.name),
@@ -113,22 +95,10 @@ fn quotas_follow_kafkas_precedence() {
             is_per_client: client != Absent,
         };
         policy.set_quota(&Entity { user, client }, direction, Some(rate));
-        assert_eq!(
-            policy.quota(direction, &principal("bob"), "app"),
-            Some(expected)
-        );
+        assert_eq!(policy.quota(direction, &principal("bob"), "app"), Some(expected));
     }
-    assert_eq!(
-        policy.quota(Direction::Produce, &principal("bob"), "app"),
-        None
-    );
-    assert_eq!(
-        policy
-            .quota(direction, &Principal::Anonymous, "")
-            .unwrap()
-            .bytes_per_second,
-        4
-    );
+    assert_eq!(policy.quota(Direction::Produce, &principal("bob"), "app"), None);
+    assert_eq!(policy.quota(direction, &Principal::Anonymous, "").unwrap().bytes_per_second, 4);
 }
 
 #[test]
@@ -145,31 +115,14 @@ fn a_delegates_password_never_leads_to_a_grant() {
         let change = Change::Access(vec![password("bob", "a", is_delegated)]);
         let request = json!({"apply": {"id": 1, "change": change, "on_behalf_of": user}});
         let request = serde_json::from_value(request).unwrap();
-        assert_eq!(
-            catalog
-                .policy
-                .authorise(principal(sender), &request)
-                .is_ok(),
-            is_allowed
-        );
+        assert_eq!(catalog.policy.authorise(principal(sender), &request).is_ok(), is_allowed);
     }
-    assert_eq!(
-        access(catalog, [password("admin", "a", true)]),
-        Err(Check::Denied)
-    );
+    assert_eq!(access(catalog, [password("admin", "a", true)]), Err(Check::Denied));
     access(catalog, ["a", "b"].map(|it| password("bob", it, true))).unwrap();
-    let grant = Change::Grant {
-        user: "bob".into(),
-        grants: vec![Grant::cluster(Right::Admin)],
-    };
-    let set_all = |user: &str| Change::SetPassword {
-        user: user.into(),
-        verifiers: vec![verifier("a")],
-    };
-    for reset in [
-        Change::Access(vec![password("bob", "a", false)]),
-        set_all("bob"),
-    ] {
+    let grant = Change::Grant { user: "bob".into(), grants: vec![Grant::cluster(Right::Admin)] };
+    let set_all =
+        |user: &str| Change::SetPassword { user: user.into(), verifiers: vec![verifier("a")] };
+    for reset in [Change::Access(vec![password("bob", "a", false)]), set_all("bob")] {
         assert!(change(catalog, &grant).is_err());
         let serial = catalog.policy.serial("bob");
         change(catalog, &reset).unwrap();
@@ -207,10 +160,7 @@ fn a_thousand_users_of_a_hundred_acls_fit_and_the_limits_hold() {
         })
     };
     assert_eq!(access(catalog, acls(1, 1025, 8)), Err(Check::Limit));
-    assert_eq!(
-        access(catalog, acls(USER_COUNT_MAX, 1, 8)),
-        Err(Check::Limit)
-    );
+    assert_eq!(access(catalog, acls(USER_COUNT_MAX, 1, 8)), Err(Check::Limit));
     access(catalog, acls(1000, 100, 64)).unwrap();
     assert_eq!(access(catalog, acls(100, 100, 65)), Err(Check::Limit));
     assert!(Catalog::decode(&catalog.encode()).as_ref() == Some(catalog));

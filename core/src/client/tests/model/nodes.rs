@@ -41,10 +41,7 @@ fn deduplicate(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
         return Verdict::Refuse(Reason::Fenced);
     }
     let own = log.iter().enumerate().rev();
-    let own: Vec<_> = own
-        .filter(|(_, e)| e.epoch == append.epoch)
-        .take(PRODUCER_WINDOW)
-        .collect();
+    let own: Vec<_> = own.filter(|(_, e)| e.epoch == append.epoch).take(PRODUCER_WINDOW).collect();
     let next = own.first().map_or(0, |(_, entry)| entry.next());
     if append.sequence > next {
         return Verdict::Refuse(Reason::SequenceGap);
@@ -52,10 +49,7 @@ fn deduplicate(log: &[Entry], forgotten: u64, append: &Append) -> Verdict {
     if append.sequence == next {
         return Verdict::Accept;
     }
-    match own
-        .iter()
-        .find(|(_, entry)| entry.sequence == append.sequence)
-    {
+    match own.iter().find(|(_, entry)| entry.sequence == append.sequence) {
         Some((index, _)) => Verdict::Duplicate(*index),
         None => Verdict::Refuse(Reason::WindowPassed),
     }
@@ -100,11 +94,8 @@ impl World {
             Sent::Append(append, payload) => self.on_append(connection, to, &append, &payload),
             Sent::Fetch(fetch) => {
                 let node = self.node(to);
-                let outcome = if node.leads {
-                    FetchOutcome::BeyondEnd
-                } else {
-                    FetchOutcome::NotLeader
-                };
+                let outcome =
+                    if node.leads { FetchOutcome::BeyondEnd } else { FetchOutcome::NotLeader };
                 let reply = FetchReply {
                     request: fetch.request,
                     term: node.term,
@@ -124,12 +115,8 @@ impl World {
         let request = append.request;
         let forgotten = self.forgotten;
         let refuse = self.chance(self.faults.refuse);
-        let temporary = [
-            Reason::Overloaded,
-            Reason::Transferring,
-            Reason::Stopping,
-            Reason::DiskFull,
-        ];
+        let temporary =
+            [Reason::Overloaded, Reason::Transferring, Reason::Stopping, Reason::DiskFull];
         let temporary = temporary[self.random.next() as usize % 4];
         let node = self.node(to);
         if !node.leads {
@@ -153,11 +140,7 @@ impl World {
                 node.log.len() - 1
             }
         };
-        let held = Held {
-            connection,
-            request,
-            index,
-        };
+        let held = Held { connection, request, index };
         node.held.push(held);
         self.answer_held();
     }

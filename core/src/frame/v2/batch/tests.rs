@@ -32,10 +32,7 @@ fn encode<B: Body>(body: &B, size: usize) -> Encoded {
 }
 
 fn append(request: u64, size: usize) -> Encoded {
-    let body = Append {
-        request,
-        ..Append::default()
-    };
+    let body = Append { request, ..Append::default() };
     encode(&body, size)
 }
 
@@ -51,11 +48,7 @@ fn random_frame(rng: &mut Rng) -> Encoded {
             let (head, payload) = append(7, size);
             let mut head = BytesMut::from(head);
             let token = 1 + rng.below(9);
-            Conditions {
-                token,
-                ..Conditions::NONE
-            }
-            .extend(&mut head);
+            Conditions { token, ..Conditions::NONE }.extend(&mut head);
             (head.freeze(), payload)
         }
         _ => append(rng.below(1_000), size),
@@ -111,10 +104,7 @@ fn small_messages_become_one_buffer_and_large_payloads_are_not_copied() {
     let more = [&small[..], &small].concat();
     let packed = pack(&more);
     assert_eq!(packed.len(), 2);
-    assert_eq!(
-        receive(&packed.concat(), 4_096, Gate::Any).unwrap().len(),
-        2_048
-    );
+    assert_eq!(receive(&packed.concat(), 4_096, Gate::Any).unwrap().len(), 2_048);
     let large = [append(1, 9_600), append(2, 9_600)];
     let packed = pack(&large);
     for (slice, (_, payload)) in packed[1..].iter().zip(&large) {

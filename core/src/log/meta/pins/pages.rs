@@ -23,11 +23,8 @@ const PINS_AT: usize = PIN_COUNT_AT + 4;
 const PAGE_PIN_COUNT: usize = 96;
 const GROUPS_AT: usize = PINS_AT + PAGE_PIN_COUNT * PIN_SIZE;
 const PAGE_GROUP_COUNT: usize = (SECTOR_SIZE - GROUPS_AT) / 4;
-const KIND: SectorKind = SectorKind {
-    magic: u32::from_le_bytes(*b"RWPX"),
-    version: 1,
-    end_at: SECTOR_SIZE,
-};
+const KIND: SectorKind =
+    SectorKind { magic: u32::from_le_bytes(*b"RWPX"), version: 1, end_at: SECTOR_SIZE };
 
 #[derive(Debug, Default)]
 struct Page {
@@ -117,11 +114,9 @@ impl PinsFile {
             None if self.first().pins.len() < VOTER_COUNT_MAX => 0,
             None => self.overflow_page(|page| page.pins.len() < PAGE_PIN_COUNT),
         };
-        self.edit(at, |page| {
-            match page.pins.binary_search_by_key(&pin.node, |it| it.node) {
-                Ok(at) => page.pins[at] = pin,
-                Err(at) => page.pins.insert(at, pin),
-            }
+        self.edit(at, |page| match page.pins.binary_search_by_key(&pin.node, |it| it.node) {
+            Ok(at) => page.pins[at] = pin,
+            Err(at) => page.pins.insert(at, pin),
         })
     }
 
@@ -139,17 +134,9 @@ impl PinsFile {
 
     /// The logs whose replica has diverged.
     pub fn diverged(&self) -> impl Iterator<Item = GroupId> {
-        let founding = self
-            .first()
-            .stopped
-            .iter()
-            .filter_map(|at| self.founding.get(*at));
-        let later = self.pages[1..]
-            .iter()
-            .flat_map(|page| &page.content.stopped);
-        founding
-            .copied()
-            .chain(later.map(|group| GroupId(*group as u32)))
+        let founding = self.first().stopped.iter().filter_map(|at| self.founding.get(*at));
+        let later = self.pages[1..].iter().flat_map(|page| &page.content.stopped);
+        founding.copied().chain(later.map(|group| GroupId(*group as u32)))
     }
 
     pub(crate) fn set_diverged(&mut self, group: GroupId, is_diverged: bool) {
@@ -159,10 +146,9 @@ impl PinsFile {
         let id = group.0 as usize;
         let (at, key) = match self.founding.binary_search(&group) {
             Ok(position) => (0, position),
-            Err(_) if is_diverged => (
-                self.overflow_page(|page| page.stopped.len() < PAGE_GROUP_COUNT),
-                id,
-            ),
+            Err(_) if is_diverged => {
+                (self.overflow_page(|page| page.stopped.len() < PAGE_GROUP_COUNT), id)
+            }
             Err(_) => (self.overflow_page(|page| page.stopped.contains(&id)), id),
         };
         self.edit(at, |page| {
@@ -190,18 +176,12 @@ impl PinsFile {
     }
 
     pub(crate) fn is_durable(&self, Change(at, sequence): Change) -> bool {
-        self.pages[at]
-            .stored
-            .iter()
-            .any(|stored| *stored >= sequence)
+        self.pages[at].stored.iter().any(|stored| *stored >= sequence)
     }
 
     /// The page to write next, unless a write is in flight.
     pub(crate) fn due_page(&self) -> Option<usize> {
-        let due = self
-            .pages
-            .iter()
-            .position(|page| page.stored != [page.content.sequence; 2]);
+        let due = self.pages.iter().position(|page| page.stored != [page.content.sequence; 2]);
         due.filter(|_| self.writing.is_none())
     }
 
@@ -253,12 +233,8 @@ fn decode(bytes: &[u8], node_tag: u32) -> Option<Pins> {
         [GROUP_COUNT_AT, PIN_COUNT_AT].map(|at| u32_at(bytes, at) as usize);
     (group_count <= PAGE_GROUP_COUNT && pin_count <= PAGE_PIN_COUNT).then(|| Pins {
         sequence: u64_at(bytes, SEQUENCE_AT),
-        pins: (0..pin_count)
-            .map(|at| pin_at(bytes, PINS_AT + at * PIN_SIZE))
-            .collect(),
-        stopped: (0..group_count)
-            .map(|at| u32_at(bytes, GROUPS_AT + at * 4) as usize)
-            .collect(),
+        pins: (0..pin_count).map(|at| pin_at(bytes, PINS_AT + at * PIN_SIZE)).collect(),
+        stopped: (0..group_count).map(|at| u32_at(bytes, GROUPS_AT + at * 4) as usize).collect(),
         ..Pins::default()
     })
 }
@@ -276,10 +252,7 @@ mod tests {
         Pin {
             node: NodeId(node),
             incarnation: Incarnation(node + 1),
-            start: Start {
-                life: 3,
-                number: node + 2,
-            },
+            start: Start { life: 3, number: node + 2 },
         }
     }
 

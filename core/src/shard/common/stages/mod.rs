@@ -165,12 +165,7 @@ impl Stages {
     /// A delay is kept for as long again as it has lasted, while the records behind it arrive.
     fn note_delay(&mut self, part: Part, node: NodeId, span: Nanos, end: Nanos) {
         if span >= self.delay.span || end > self.delay.end.after(self.delay.span) {
-            self.delay = Delay {
-                part,
-                node,
-                span,
-                end,
-            };
+            self.delay = Delay { part, node, span, end };
         }
     }
 
@@ -254,12 +249,7 @@ impl Stages {
         // The acknowledgement takes another turn.
         parts[Part::LeaderTurn as usize] +=
             u64::from(arrival.unread_us) * 1_000 + self.usual_turn.0;
-        Commit {
-            at: now,
-            arrival,
-            node: self.source,
-            parts,
-        }
+        Commit { at: now, arrival, node: self.source, parts }
     }
 
     pub(crate) fn on_acknowledged(&mut self, now: Nanos, commit: &Commit) {
@@ -347,18 +337,12 @@ impl Stages {
             0 => new.min(STALL_MIN.0),
             _ => (7 * usual + new.min(2 * usual + 8)) / 8,
         };
-        (usual.turn_ns, usual.disk_ns) = (
-            blend(usual.turn_ns, times.turn_ns),
-            blend(usual.disk_ns, times.disk_ns),
-        );
+        (usual.turn_ns, usual.disk_ns) =
+            (blend(usual.turn_ns, times.turn_ns), blend(usual.disk_ns, times.disk_ns));
         if !is_slow && now < self.report_at {
             return None;
         }
-        self.report_at = if is_slow {
-            now
-        } else {
-            now.after(REPORT_INTERVAL)
-        };
+        self.report_at = if is_slow { now } else { now.after(REPORT_INTERVAL) };
         let leaders = match self.writes.is_empty() && !is_slow {
             true => std::mem::take(&mut self.leaders),
             false => self.leaders.clone(),

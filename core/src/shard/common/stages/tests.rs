@@ -9,10 +9,7 @@ fn ms(count: u64) -> Nanos {
 
 /// Times an append of ten records, which have waited for up to `waited_ms`, until `source` commits it.
 fn append(stages: &mut Stages, [from, to]: [u64; 2], waited_ms: u32, source: NodeId) {
-    let waited = Waited {
-        oldest_us: waited_ms * 1_000,
-        newest_us: 0,
-    };
+    let waited = Waited { oldest_us: waited_ms * 1_000, newest_us: 0 };
     let arrival = stages.on_append(ms(from), 10, waited);
     stages.source = source;
     let commit = stages.on_committed(ms(to), arrival);
@@ -30,10 +27,7 @@ fn totals(stages: &Stages) -> Vec<(Part, NodeId, u64)> {
 }
 
 fn follower_times(turn_ms: u64, disk_ms: u64) -> FollowerTimes {
-    FollowerTimes {
-        turn_ns: ms(turn_ms).0,
-        disk_ns: ms(disk_ms).0,
-    }
+    FollowerTimes { turn_ns: ms(turn_ms).0, disk_ns: ms(disk_ms).0 }
 }
 
 #[test]
@@ -64,10 +58,7 @@ fn the_wait_for_a_majority_is_divided_among_its_causes() {
     assert_eq!(after(|_| {}, LEADER), [(Part::LeaderDisk, LEADER, 500)]);
     assert_eq!(after(|_| {}, FOLLOWER), [(Part::Quorum, FOLLOWER, 500)]);
     assert_eq!(
-        after(
-            |it| it.on_follower_times(FOLLOWER, follower_times(5, 15)),
-            FOLLOWER
-        ),
+        after(|it| it.on_follower_times(FOLLOWER, follower_times(5, 15)), FOLLOWER),
         [
             (Part::PeerAndWire, FOLLOWER, 300),
             (Part::FollowerTurn, FOLLOWER, 50),
@@ -83,10 +74,7 @@ fn a_late_wake_up_is_not_charged_to_the_disk() {
     stages.on_wake(ms(50), ms(4));
     let commit = stages.on_committed(ms(50), arrival);
     stages.on_acknowledged(ms(50), &commit);
-    let expected = [
-        (Part::LeaderTurn, LEADER, 46),
-        (Part::LeaderDisk, LEADER, 4),
-    ];
+    let expected = [(Part::LeaderTurn, LEADER, 46), (Part::LeaderDisk, LEADER, 4)];
     assert_eq!(totals(&stages), expected);
 }
 
@@ -112,14 +100,8 @@ fn a_follower_reports_a_slow_write_at_once_and_then_its_usual_time() {
         let report = stages.on_durable(ms(to), Lsn(to));
         report.map(|(times, _)| times.disk_ns / ms(1).0)
     };
-    let reports = [
-        write(0, 1),
-        write(1, 2),
-        write(2, 3),
-        write(3, 53),
-        write(53, 54),
-        write(54, 55),
-    ];
+    let reports =
+        [write(0, 1), write(1, 2), write(2, 3), write(3, 53), write(53, 54), write(54, 55)];
     assert_eq!(reports, [Some(1), Some(1), None, Some(50), Some(1), None]);
 }
 
@@ -130,9 +112,6 @@ fn a_wait_that_began_before_an_election_is_charged_to_it() {
     append(&mut stages, [1_000, 1_001], 500, LEADER);
     // These records were submitted after the election, behind the others.
     append(&mut stages, [1_001, 1_002], 100, LEADER);
-    let expected = [
-        (Part::Election, LEADER, 3_000),
-        (Part::LeaderDisk, LEADER, 20),
-    ];
+    let expected = [(Part::Election, LEADER, 3_000), (Part::LeaderDisk, LEADER, 20)];
     assert_eq!(totals(&stages), expected);
 }

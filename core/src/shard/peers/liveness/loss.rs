@@ -48,11 +48,7 @@ impl PeerLink {
             None => self.pace.interval.0,
         };
         // The next heartbeat usually triggers the retransmission, so two probes must fit before it.
-        Nanos(
-            (interval * 2 / 5)
-                .max(self.fastest.get().0.saturating_mul(2))
-                .min(ELECTION_MAX.0),
-        )
+        Nanos((interval * 2 / 5).max(self.fastest.get().0.saturating_mul(2)).min(ELECTION_MAX.0))
     }
 
     pub(super) fn on_heartbeat_sent(&mut self, now: Nanos) {
@@ -73,16 +69,9 @@ impl Liveness {
             .find(|(_, link)| link.losses.probe_at.is_some_and(|at| at <= now))?;
         // A control lane that stays dead must end in an election.
         let goes_on = link.is_heard(now)
-            && link
-                .losses
-                .awaited_since
-                .is_some_and(|at| now.since(at) < ELECTION_MAX);
+            && link.losses.awaited_since.is_some_and(|at| now.since(at) < ELECTION_MAX);
         link.losses.probe_at = goes_on.then(|| now.after(link.probe_delay()));
-        let Losses {
-            is_overtaken,
-            times,
-            ..
-        } = &mut link.losses;
+        let Losses { is_overtaken, times, .. } = &mut link.losses;
         if *is_overtaken && times[0].is_none_or(|at| now.since(at) >= LOSS_INTERVAL) {
             times.rotate_right(1);
             times[0] = Some(now);
@@ -104,10 +93,7 @@ impl Liveness {
     }
 
     pub(crate) fn is_lossy(&self, now: Nanos, peer: NodeId) -> bool {
-        let oldest = self
-            .links
-            .get(&peer)
-            .and_then(|link| link.losses.times[LOSSY_COUNT - 1]);
+        let oldest = self.links.get(&peer).and_then(|link| link.losses.times[LOSSY_COUNT - 1]);
         oldest.is_some_and(|at| now.since(at) < LOSSY_WINDOW)
     }
 
@@ -119,10 +105,7 @@ impl Liveness {
                 || now.since(link.last_echo.0) >= LOSSY_WINDOW
                 || link.losses.times[0].is_some_and(|at| now.since(at) < CLEAN_AFTER)
         });
-        links
-            .map(|(peer, _)| peer.0)
-            .take(TROUBLED_COUNT_MAX)
-            .collect()
+        links.map(|(peer, _)| peer.0).take(TROUBLED_COUNT_MAX).collect()
     }
 
     /// Whether `peer` has recently reported a clean link to `other`.
@@ -149,22 +132,14 @@ pub(super) struct Fastest {
 }
 
 impl Fastest {
-    pub(super) const UNKNOWN: Self = Self {
-        current: Nanos(u64::MAX),
-        previous: Nanos(u64::MAX),
-        count: 0,
-        since: Nanos(0),
-    };
+    pub(super) const UNKNOWN: Self =
+        Self { current: Nanos(u64::MAX), previous: Nanos(u64::MAX), count: 0, since: Nanos(0) };
     const WINDOW: Nanos = Nanos::from_millis(500);
     const COUNT_MIN: u32 = 4;
 
     pub(super) fn record(&mut self, now: Nanos, span: Nanos) {
         if self.count >= Self::COUNT_MIN && now.since(self.since) >= Self::WINDOW {
-            *self = Self {
-                previous: self.current,
-                since: now,
-                ..Self::UNKNOWN
-            };
+            *self = Self { previous: self.current, since: now, ..Self::UNKNOWN };
         }
         (self.current, self.count) = (self.current.min(span), self.count + 1);
     }

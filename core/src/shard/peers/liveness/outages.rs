@@ -43,9 +43,8 @@ impl Liveness {
             *back_off = BackOff::default();
         }
         for link in self.links.values_mut() {
-            let Some(Outage { from, until }) = link
-                .outage
-                .take_if(|it| now.since(it.until) >= REVIEW_DELAY)
+            let Some(Outage { from, until }) =
+                link.outage.take_if(|it| now.since(it.until) >= REVIEW_DELAY)
             else {
                 continue;
             };

@@ -30,10 +30,7 @@ fn timings(timeout: Nanos) -> PeerTimings {
 
 /// The histogram rounds up by at most an eighth.
 fn assert_near(found: Nanos, expected: Nanos) {
-    assert!(
-        found >= expected && found.0 <= expected.0 + expected.0 / 8,
-        "{found}"
-    );
+    assert!(found >= expected && found.0 <= expected.0 + expected.0 / 8, "{found}");
 }
 
 #[test]
@@ -60,33 +57,18 @@ fn reported_disk_speed_counts_while_the_peer_is_live() {
     liveness.set_peers(Nanos(0), &[A, B]);
     let (now, span) = (Nanos::from_millis(1_000), Nanos::from_millis(2));
     liveness.on_connected(A, true);
-    assert!(
-        !liveness.has_faster_disk(now, A, ELECTION_MAX),
-        "the peer has reported nothing"
-    );
+    assert!(!liveness.has_faster_disk(now, A, ELECTION_MAX), "the peer has reported nothing");
     liveness.on_heartbeat(now, A, timings(ELECTION_MIN));
     assert!(liveness.has_faster_disk(now, A, Nanos(STALL_FACTOR * span.0)));
     assert!(!liveness.has_faster_disk(now, A, Nanos(STALL_FACTOR * span.0 - 1)));
     let late = now.after(Nanos(ELECTION_UNMEASURED.0 + 1));
-    assert!(
-        !liveness.has_faster_disk(late, A, ELECTION_MAX),
-        "it is silent"
-    );
+    assert!(!liveness.has_faster_disk(late, A, ELECTION_MAX), "it is silent");
     liveness.on_connected(A, true);
     liveness.on_echo(late, Nanos(0), A, now);
-    assert!(
-        !liveness.has_faster_disk(late, A, ELECTION_MAX),
-        "a new connection"
-    );
-    let endless = PeerTimings {
-        write_span: Nanos(u64::MAX),
-        ..timings(ELECTION_MIN)
-    };
+    assert!(!liveness.has_faster_disk(late, A, ELECTION_MAX), "a new connection");
+    let endless = PeerTimings { write_span: Nanos(u64::MAX), ..timings(ELECTION_MIN) };
     liveness.on_heartbeat(late, A, endless);
-    assert!(
-        !liveness.has_faster_disk(late, A, Nanos(u64::MAX)),
-        "an overflowing value"
-    );
+    assert!(!liveness.has_faster_disk(late, A, Nanos(u64::MAX)), "an overflowing value");
 }
 
 #[test]
@@ -140,11 +122,7 @@ fn a_new_node_and_its_peers_adopt_each_others_timeouts() {
     new.on_heartbeat(now, A, timings(slow));
     new.on_heartbeat(now, B, timings(fast));
     assert!(new.maybe_retune(now), "at once");
-    assert_eq!(
-        new.stalls.count(),
-        1,
-        "stalls are sampled once per interval"
-    );
+    assert_eq!(new.stalls.count(), 1, "stalls are sampled once per interval");
     assert_eq!(new.timeouts().election, slow);
     assert_eq!(new.timeouts().heartbeat, Nanos(fast.0 / 5));
     assert_eq!(new.reason(), TimeoutReason::Unmeasured);
@@ -227,9 +205,7 @@ fn heartbeats_follow_the_shortest_timeout() {
     liveness.on_connected(B, false);
     now = now.after(RETUNE_INTERVAL);
     liveness.maybe_retune(now);
-    let Timeouts {
-        election, patience, ..
-    } = liveness.timeouts();
+    let Timeouts { election, patience, .. } = liveness.timeouts();
     assert_eq!(patience, election);
 }
 
@@ -268,11 +244,7 @@ fn the_timeout_is_long_only_while_idle() {
     (0..LOAD_WRITE_COUNT).for_each(|_| liveness.on_work(now));
     let slowest = Nanos(3 * ELECTION_IDLE.0 / 5);
     beat(&mut liveness, &mut now, ELECTION_MIN, 1);
-    assert_eq!(
-        liveness.timeouts().election,
-        slowest,
-        "its own heartbeat interval was that long"
-    );
+    assert_eq!(liveness.timeouts().election, slowest, "its own heartbeat interval was that long");
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
     assert_eq!(liveness.timeouts().election, ELECTION_MIN);
     assert_eq!(liveness.reason(), TimeoutReason::Floor);
@@ -298,10 +270,7 @@ fn the_timeout_stays_above_the_heartbeat_interval() {
     beat(&mut liveness, &mut now, ELECTION_MIN, 100);
     liveness.worked_at = Nanos(0);
     now = now.after(IDLE_AFTER);
-    let short = PeerTimings {
-        interval: Nanos(ELECTION_MIN.0 / 5),
-        ..timings(ELECTION_IDLE)
-    };
+    let short = PeerTimings { interval: Nanos(ELECTION_MIN.0 / 5), ..timings(ELECTION_IDLE) };
     let say = |liveness: &mut Liveness, now| {
         for peer in [A, B] {
             liveness.on_heartbeat(now, peer, short);
@@ -323,12 +292,7 @@ fn queued_heartbeats_give_no_rtt_sample() {
     let now = Nanos::from_millis(5_000);
     liveness.on_connected(A, true);
     for sent_ago in 0..100 {
-        liveness.on_echo(
-            now,
-            Nanos(0),
-            A,
-            Nanos(now.0 - Nanos::from_millis(2_000 - sent_ago).0),
-        );
+        liveness.on_echo(now, Nanos(0), A, Nanos(now.0 - Nanos::from_millis(2_000 - sent_ago).0));
     }
     assert_eq!(liveness.round_trip(A), Nanos(0));
     let later = now.after(Nanos::from_millis(50));
@@ -412,10 +376,7 @@ fn a_slow_or_dead_peer_affects_only_its_own_replica_sets() {
     let [fast, slow, unknown] = sets.map(|set| liveness.tuning().timeouts[&set[..]].election);
     assert_eq!((fast, unknown), (ELECTION_MIN, ELECTION_UNMEASURED));
     assert_near(slow, Nanos::from_millis(900));
-    assert_eq!(
-        [A, B].map(|peer| 5 * liveness.pace(peer).interval.0),
-        [fast.0, slow.0]
-    );
+    assert_eq!([A, B].map(|peer| 5 * liveness.pace(peer).interval.0), [fast.0, slow.0]);
 }
 
 impl Liveness {

@@ -87,10 +87,7 @@ impl Liveness {
             let set = self.timeouts_of(now, members, stall, is_due);
             let pace = Pace::of(&set);
             for peer in members.others() {
-                paces
-                    .entry(peer)
-                    .and_modify(|it| *it = it.merge(pace))
-                    .or_insert(pace);
+                paces.entry(peer).and_modify(|it| *it = it.merge(pace)).or_insert(pace);
             }
             sets.insert(members.members().to_vec(), set);
         }
@@ -100,18 +97,13 @@ impl Liveness {
             .max_by_key(|set| set.timeouts.election)
             .unwrap_or(SetTimeouts::UNMEASURED);
         self.sets = sets;
-        let (unshared, interval) = (
-            Pace::of(&self.overall),
-            &mut self.overall.timeouts.heartbeat,
-        );
+        let (unshared, interval) = (Pace::of(&self.overall), &mut self.overall.timeouts.heartbeat);
         for (peer, link) in &mut self.links {
             link.pace = paces.remove(peer).unwrap_or(unshared);
             // The peer may already count this node as a member of one of its groups.
             if link.connected {
-                link.pace.interval = link
-                    .pace
-                    .interval
-                    .min(Nanos(link.peer_timeout.0 / BEATS_PER_TIMEOUT));
+                link.pace.interval =
+                    link.pace.interval.min(Nanos(link.peer_timeout.0 / BEATS_PER_TIMEOUT));
             }
             *interval = link.pace.interval.min(*interval);
         }
@@ -122,8 +114,7 @@ impl Liveness {
     fn close_interval(&mut self, now: Nanos) {
         self.retune_at = now.after(RETUNE_INTERVAL);
         // One sample per interval, so that short stalls do not dilute long ones.
-        self.stalls
-            .record(std::mem::take(&mut self.stall_max).min(ELECTION_MAX));
+        self.stalls.record(std::mem::take(&mut self.stall_max).min(ELECTION_MAX));
         if now >= self.rotate_at {
             self.rotate_at = now.after(WINDOW);
             self.stalls.rotate();
@@ -144,11 +135,7 @@ impl Liveness {
         let (min, max) = self.bounds;
         let before = self.sets.get(members.members()).unwrap_or(&self.overall);
         let links = || members.others().filter_map(|peer| self.links.get(&peer));
-        let peer_timeouts = || {
-            links()
-                .filter(|link| link.connected)
-                .map(|link| link.peer_timeout)
-        };
+        let peer_timeouts = || links().filter(|link| link.connected).map(|link| link.peer_timeout);
         let timeouts = |election, spread, rtt| {
             // Heartbeats follow the shortest timeout of any connected member.
             let patience = peer_timeouts().fold(election, Nanos::min);
@@ -170,9 +157,7 @@ impl Liveness {
         let Reverse(rtt) = members.reached(|node| Reverse(round_trip(node)));
         if rtt == UNKNOWN {
             // The peers' timeouts set the leader's heartbeat interval.
-            let election = peer_timeouts()
-                .fold(ELECTION_UNMEASURED, Nanos::max)
-                .clamp(min, max);
+            let election = peer_timeouts().fold(ELECTION_UNMEASURED, Nanos::max).clamp(min, max);
             return SetTimeouts {
                 timeouts: timeouts(election, election, Nanos(0)),
                 reason: TimeoutReason::Unmeasured,
@@ -180,10 +165,7 @@ impl Liveness {
             };
         }
         // p99.9: on a starved host one delay in hundreds is far longer, and each costs a leader.
-        let delay = links()
-            .map(|link| link.delays.quantile(999))
-            .max()
-            .unwrap_or_default();
+        let delay = links().map(|link| link.delays.quantile(999)).max().unwrap_or_default();
         // Our own interval counts too: a leader hears from followers only through their replies.
         let pause = links()
             .filter(|link| link.is_heard(now))
@@ -195,17 +177,12 @@ impl Liveness {
             (Nanos(8 * stall.0), TimeoutReason::Stall),
             (min, TimeoutReason::Floor),
         ]);
-        let idle = if self.is_idle(now) {
-            ELECTION_IDLE
-        } else {
-            Nanos(0)
-        };
+        let idle = if self.is_idle(now) { ELECTION_IDLE } else { Nanos(0) };
         let (mut election, mut reason) = longest(&[
             measured,
             (Nanos(3 * delay.after(pause).0), TimeoutReason::HeartbeatGap),
             (
-                self.back_off
-                    .floor(now, links().filter_map(|link| link.outage_at).max()),
+                self.back_off.floor(now, links().filter_map(|link| link.outage_at).max()),
                 TimeoutReason::HeartbeatGap,
             ),
             (idle, TimeoutReason::Rest),
@@ -239,11 +216,7 @@ impl Liveness {
                 .iter()
                 .map(|(members, set)| (members.clone(), set.timeouts))
                 .collect(),
-            round_trips: self
-                .links
-                .keys()
-                .map(|peer| (*peer, self.round_trip(*peer)))
-                .collect(),
+            round_trips: self.links.keys().map(|peer| (*peer, self.round_trip(*peer))).collect(),
         }
     }
 }

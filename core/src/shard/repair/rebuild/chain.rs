@@ -30,15 +30,9 @@ impl Span {
     pub(super) fn of(position: u64, header: &BlockHeader) -> Self {
         Self {
             position,
-            before: BlockRef {
-                index: Index(header.index.0 - 1),
-                sum: header.previous_sum,
-            },
+            before: BlockRef { index: Index(header.index.0 - 1), sum: header.previous_sum },
             first_offset: header.first_offset,
-            last: BlockRef {
-                index: header.index,
-                sum: header.sum,
-            },
+            last: BlockRef { index: header.index, sum: header.sum },
         }
     }
 
@@ -73,11 +67,7 @@ pub(super) enum Proof {
     /// Every block is found, fetched or lost on all replicas.
     Whole,
     /// These blocks must be fetched.
-    Missing {
-        first: Index,
-        last: BlockRef,
-        previous_sum: Option<u32>,
-    },
+    Missing { first: Index, last: BlockRef, previous_sum: Option<u32> },
 }
 
 #[derive(Debug)]
@@ -169,12 +159,7 @@ impl Chain {
 
     pub(super) fn due(&self) -> Option<Base> {
         let next_offset = self.next_offset?;
-        Some(Base {
-            index: self.due.index,
-            term: Term(0),
-            sum: self.due.sum,
-            next_offset,
-        })
+        Some(Base { index: self.due.index, term: Term(0), sum: self.due.sum, next_offset })
     }
 
     pub(super) fn is_due(&self, last: BlockRef) -> bool {
@@ -225,10 +210,7 @@ pub(super) mod tests {
 
     /// A real block's checksum is derived from its index.
     pub(in super::super) fn link(index: u64) -> BlockRef {
-        BlockRef {
-            index: Index(index),
-            sum: index as u32,
-        }
+        BlockRef { index: Index(index), sum: index as u32 }
     }
 
     pub(in super::super) fn before(index: u64) -> Base {
@@ -251,21 +233,11 @@ pub(super) mod tests {
 
     /// An imitation that names a real predecessor.
     fn forged(position: u64, first: u64, last: u64) -> Span {
-        Span {
-            last: BlockRef {
-                index: Index(last),
-                sum: 666,
-            },
-            ..own(position, first, last)
-        }
+        Span { last: BlockRef { index: Index(last), sum: 666 }, ..own(position, first, last) }
     }
 
     fn range(first: u64, last: u64, previous_sum: Option<u32>) -> Proof {
-        Proof::Missing {
-            first: Index(first),
-            last: link(last),
-            previous_sum,
-        }
+        Proof::Missing { first: Index(first), last: link(last), previous_sum }
     }
 
     fn own_of(chain: &Chain) -> Vec<Span> {
@@ -315,10 +287,7 @@ pub(super) mod tests {
                 assert_eq!(proven(&found), honest, "{first} to {last}");
                 let (requested, proven) = proven(&[head, forged(50, first, last)]);
                 assert_eq!(proven, [head], "{first} to {last}");
-                let count = requested
-                    .iter()
-                    .map(|(first, last)| last + 1 - first)
-                    .sum::<u64>();
+                let count = requested.iter().map(|(first, last)| last + 1 - first).sum::<u64>();
                 assert_eq!(count, 12, "{requested:?}");
             }
         }
@@ -330,12 +299,7 @@ pub(super) mod tests {
     #[test]
     fn unavailable_blocks_stop_the_proof() {
         let mut chain = Chain::new(link(4), link(20));
-        for span in [
-            own(0, 5, 8),
-            forged(50, 9, 12),
-            own(90, 14, 16),
-            own(200, 18, 20),
-        ] {
+        for span in [own(0, 5, 8), forged(50, 9, 12), own(90, 14, 16), own(200, 18, 20)] {
             chain.push(span);
         }
         for _ in 0..2 {
@@ -352,20 +316,14 @@ pub(super) mod tests {
 
     #[test]
     fn blocks_lost_everywhere_are_skipped() {
-        let lost = |first: u64, last| LostRange {
-            before: link(first - 1),
-            last: before(last),
-        };
+        let lost = |first: u64, last| LostRange { before: link(first - 1), last: before(last) };
         let mut chain = Chain::new(link(4), link(20));
         let (head, tail) = (own(64, 5, 8), own(200, 16, 20));
         for span in [head, own(90, 11, 12), tail] {
             chain.push(span);
         }
         assert_eq!(chain.prove(), range(13, 15, None));
-        assert_eq!(
-            chain.below(Index(13), Some(link(8))),
-            Some((link(12), false))
-        );
+        assert_eq!(chain.below(Index(13), Some(link(8))), Some((link(12), false)));
         assert_eq!(chain.due(), Some(before(15)));
         chain.on_lost(lost(13, 14));
         assert_eq!(chain.prove(), range(9, 10, None));

@@ -156,9 +156,7 @@ impl Repair<'_> {
 
     fn continue_scan(&mut self) {
         let job = self.repair.rebuilds.job_mut();
-        let Stage::Search(open) = &mut job.stage else {
-            unreachable!("not scanning")
-        };
+        let Stage::Search(open) = &mut job.stage else { unreachable!("not scanning") };
         let (begin, bytes) = &job.window;
         loop {
             match job.scanner.next(bytes, *begin) {
@@ -205,11 +203,7 @@ impl Repair<'_> {
     pub(super) fn plan_rebuild(&mut self) {
         let job = self.repair.rebuilds.job_mut();
         match job.chain.prove() {
-            Proof::Missing {
-                first,
-                last,
-                previous_sum,
-            } => {
+            Proof::Missing { first, last, previous_sum } => {
                 job.stage = Stage::Probe(Probe {
                     first,
                     last,
@@ -224,10 +218,7 @@ impl Repair<'_> {
                 self.postpone_rebuild(why);
             }
             Proof::Whole => {
-                job.stage = Stage::Write {
-                    left: job.chain.proven().to_vec(),
-                    is_entered: false,
-                };
+                job.stage = Stage::Write { left: job.chain.proven().to_vec(), is_entered: false };
                 if job.file.has_new_start() {
                     self.drive_rebuild();
                 } else {
@@ -242,15 +233,12 @@ impl Repair<'_> {
         job.waiting = Waiting::Head;
         let position = job.head.len() as u64;
         let RebuildTask { slot, number, .. } = job.task;
-        self.reader()
-            .read_raw(slot, RawPurpose::Rebuild, number, position, SECTOR_SIZE);
+        self.reader().read_raw(slot, RawPurpose::Rebuild, number, position, SECTOR_SIZE);
     }
 
     fn continue_probe(&mut self) {
         let job = self.repair.rebuilds.job();
-        let Stage::Probe(probe) = job.stage else {
-            unreachable!("not probing")
-        };
+        let Stage::Probe(probe) = job.stage else { unreachable!("not probing") };
         let (first, previous_sum) = match probe.given {
             Some(given) => (given.index.next(), Some(given.sum)),
             None => (probe.first, probe.previous_sum),
@@ -262,9 +250,7 @@ impl Repair<'_> {
     /// Copies local blocks and fetches the others.
     fn continue_write(&mut self) {
         let job = self.repair.rebuilds.job_mut();
-        let Stage::Write { left, is_entered } = &mut job.stage else {
-            unreachable!("not writing")
-        };
+        let Stage::Write { left, is_entered } = &mut job.stage else { unreachable!("not writing") };
         loop {
             if job.file.is_too_large() {
                 job.task.omits_state = true;
@@ -337,8 +323,7 @@ impl Repair<'_> {
         job.read_size = rest.min(read_size);
         let size = usize::try_from(job.read_size).expect("bounded");
         let RebuildTask { slot, number, .. } = job.task;
-        self.reader()
-            .read_raw(slot, RawPurpose::Rebuild, number, position, size);
+        self.reader().read_raw(slot, RawPurpose::Rebuild, number, position, size);
     }
 
     pub(crate) fn on_rebuild_loaded(&mut self, bytes: Bytes) {
@@ -424,8 +409,7 @@ impl Repair<'_> {
         match job.stage {
             Stage::Probe(probe) if probe.given == Some(probe.last) => {
                 job.is_better = true;
-                job.chain
-                    .on_fetched(probe.before(), Some(probe.first_offset));
+                job.chain.on_fetched(probe.before(), Some(probe.first_offset));
                 self.plan_rebuild();
             }
             _ => self.drive_rebuild(),
@@ -540,9 +524,7 @@ impl Repair<'_> {
 
     pub(super) fn continue_narrowing(&mut self) {
         let job = self.repair.rebuilds.job_mut();
-        let Stage::Narrow(narrowing) = &job.stage else {
-            unreachable!("not narrowing")
-        };
+        let Stage::Narrow(narrowing) = &job.stage else { unreachable!("not narrowing") };
         match narrowing.range() {
             Some(range) => self.fetch_for_rebuild(Waiting::Peers, range),
             None if narrowing.is_closed() => {
@@ -561,9 +543,7 @@ impl Repair<'_> {
     pub(super) fn narrow_down(&mut self, fetched: &Fetched) {
         let is_denied = self.is_denied_by_all(fetched);
         let job = self.repair.rebuilds.job_mut();
-        let Stage::Narrow(narrowing) = &mut job.stage else {
-            unreachable!("not narrowing")
-        };
+        let Stage::Narrow(narrowing) = &mut job.stage else { unreachable!("not narrowing") };
         let why = RebuildError::Unavailable(fetched.range, fetched.failures.clone());
         if !is_denied {
             self.postpone_rebuild(why);
@@ -579,10 +559,7 @@ impl Repair<'_> {
                     job.chain.on_fetched(before, None);
                 }
                 job.is_better |= narrowing.is_narrower;
-                job.lost = Some(RebuildError::Unavailable(
-                    lost.range(),
-                    fetched.failures.clone(),
-                ));
+                job.lost = Some(RebuildError::Unavailable(lost.range(), fetched.failures.clone()));
                 self.plan_rebuild();
             }
             Narrowed::Unknown => self.postpone_rebuild(why),

@@ -128,10 +128,7 @@ mod tests {
     use crate::id::Offset;
 
     fn narrowed(original: (u64, u64), is_sure: bool, range: &[u64]) -> (Option<(u64, u64)>, usize) {
-        let original = LostRange {
-            before: link(original.0 - 1),
-            last: before(original.1),
-        };
+        let original = LostRange { before: link(original.0 - 1), last: before(original.1) };
         let mut narrowing = Narrowing::new(original, is_sure);
         for count in 0..1_000 {
             let Some(wanted) = narrowing.range() else {

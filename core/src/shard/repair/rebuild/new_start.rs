@@ -25,12 +25,7 @@ pub(super) struct NewStart {
 
 impl NewStart {
     pub(super) fn new(from: Snapshot, start: Offset, last: Index, omits_state: bool) -> Self {
-        Self {
-            lead_in: LeadIn::new(from.state, from.before.index),
-            start,
-            last,
-            omits_state,
-        }
+        Self { lead_in: LeadIn::new(from.state, from.before.index), start, last, omits_state }
     }
 
     /// Replays a trimmed block. Returns false for the first block to keep.

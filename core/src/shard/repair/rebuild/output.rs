@@ -133,11 +133,8 @@ impl NewFile {
         let copy = valid.unwrap_or_else(|| {
             let is_first = header.first_index == Index(1);
             let (place, state) = match is_first {
-                true => SegmentState {
-                    voters: voters.to_vec(),
-                    ..SegmentState::default()
-                }
-                .encode(Index(0), Term(0)),
+                true => SegmentState { voters: voters.to_vec(), ..SegmentState::default() }
+                    .encode(Index(0), Term(0)),
                 false => (StatePlace::NONE, BytesMut::new()),
             };
             header.state = place;
@@ -197,11 +194,7 @@ impl NewFile {
     }
 
     pub(super) fn put_lost_marker(&mut self, lost: &LostRange) {
-        assert_eq!(
-            lost.before,
-            self.placed(),
-            "the blocks follow the last one written"
-        );
+        assert_eq!(lost.before, self.placed(), "the blocks follow the last one written");
         let position = self.position();
         self.pending.put_slice(LOST_MARKER);
         self.placed = lost.last;

@@ -33,9 +33,7 @@ impl Rebuilds {
     }
 
     pub(crate) fn is_running_for(&self, slot: Slot) -> bool {
-        self.current
-            .as_ref()
-            .is_some_and(|job| job.task.slot == slot)
+        self.current.as_ref().is_some_and(|job| job.task.slot == slot)
     }
 
     /// Drops a group's queued rebuilds, and returns their number.
@@ -104,10 +102,7 @@ impl Repair<'_> {
         let log = self.replicas.groups[slot].name();
         let text = format!("log {log}: segment {number} is damaged at byte {byte}");
         self.cx.notice(text);
-        self.repair
-            .rebuilds
-            .due
-            .push_back(RebuildTask::new(slot, number, byte));
+        self.repair.rebuilds.due.push_back(RebuildTask::new(slot, number, byte));
         self.hasten_scrub();
         self.advance_rebuilds();
     }
@@ -116,10 +111,7 @@ impl Repair<'_> {
     pub(crate) fn on_head_lost(&mut self, slot: Slot, head: LostHead) {
         let LostHead { number, other } = head;
         self.repair.found_count += 1;
-        self.repair
-            .rebuilds
-            .due
-            .push_back(RebuildTask::new(slot, number, 0));
+        self.repair.rebuilds.due.push_back(RebuildTask::new(slot, number, 0));
         if let Some(other) = other {
             let log = self.replicas.groups[slot].name();
             let text = format!("log {log}: segment {number} has the header of segment {other}");
@@ -156,9 +148,7 @@ impl Repair<'_> {
         // Its header needs the size of the previous segment.
         let is_second = before.is_some_and(|before| before.size == 0);
         let is_writing =
-            self.storage
-                .writer(task.slot)
-                .is_writing_segment(group, task.number, covered);
+            self.storage.writer(task.slot).is_writing_segment(group, task.number, covered);
         if is_writing || is_second {
             task.is_held = is_writing;
             task.backoff.until = now.after(BUSY_PAUSE);
@@ -232,20 +222,13 @@ impl Repair<'_> {
 
     /// The new file is in place. If it lacks blocks, the segment is queued again.
     fn on_rebuilt(&mut self, job: Rebuild) {
-        let Rebuild {
-            mut task,
-            file,
-            lost,
-            ..
-        } = job;
+        let Rebuild { mut task, file, lost, .. } = job;
         let rebuilt = file.finish();
         let (number, byte) = (task.number, task.byte);
         let group = &mut self.replicas.groups[task.slot];
         let built = match rebuilt.gaps.is_empty() {
             true => rebuilt.built,
-            false => rebuilt
-                .built
-                .with_blocks_sum(group.segments().growing().blocks_sum()),
+            false => rebuilt.built.with_blocks_sum(group.segments().growing().blocks_sum()),
         };
         group.on_segment_rebuilt(rebuilt.file, built);
         self.reader.on_rebuilt(task.slot);

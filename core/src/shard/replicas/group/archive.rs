@@ -30,9 +30,7 @@ impl Group {
     pub(crate) fn unarchived_size(&self) -> u64 {
         match self.archived() {
             Some(it) if it.end() >= self.end_offset().0 => 0,
-            Some(it) => self
-                .untrimmed_size()
-                .min(self.size_after(Index(it.head.last.index))),
+            Some(it) => self.untrimmed_size().min(self.size_after(Index(it.head.last.index))),
             None => self.untrimmed_size(),
         }
     }

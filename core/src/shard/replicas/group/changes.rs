@@ -97,10 +97,7 @@ impl Group {
 
     /// Takes the list back to reuse its allocation.
     pub(crate) fn on_replicates_sent(&mut self, mut sent: Vec<Replicate>) {
-        assert!(
-            self.replicates.is_empty(),
-            "sending queued an AppendEntries"
-        );
+        assert!(self.replicates.is_empty(), "sending queued an AppendEntries");
         sent.clear();
         self.replicates = sent;
     }
@@ -152,8 +149,7 @@ impl Group {
         header: &AppendHeader,
         first_offset: Offset,
     ) {
-        self.producers
-            .note(index, self.raft.term(), header, first_offset);
+        self.producers.note(index, self.raft.term(), header, first_offset);
     }
 
     pub(crate) fn on_trim_proposed(&mut self, index: Index, before: Offset) {

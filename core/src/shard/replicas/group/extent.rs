@@ -22,10 +22,7 @@ pub(crate) struct Extent {
 
 impl Extent {
     pub(crate) fn end(&self) -> BlockRef {
-        BlockRef {
-            index: self.last,
-            sum: self.sum,
-        }
+        BlockRef { index: self.last, sum: self.sum }
     }
 }
 

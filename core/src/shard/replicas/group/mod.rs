@@ -97,10 +97,7 @@ impl Group {
             // A crash may have come between a checkpoint and the deletion that it allowed.
             removal: Some(segments.first_number())
                 .filter(|below| *below > 0)
-                .map(|below| Removal {
-                    below,
-                    after: Lsn(0),
-                }),
+                .map(|below| Removal { below, after: Lsn(0) }),
             segments,
             trims,
             segmented: base.index,
@@ -235,8 +232,7 @@ impl Group {
     pub(crate) fn end_offset(&self) -> Offset {
         let tail = self.tail();
         let commit = self.raft.commit();
-        tail.entry(commit)
-            .map_or(tail.base().next_offset, Entry::next_offset)
+        tail.entry(commit).map_or(tail.base().next_offset, Entry::next_offset)
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -250,11 +246,7 @@ impl Group {
     /// The other nodes that may have this log's blocks. An unsure replica's own configuration could
     /// be out of date.
     pub(crate) fn sources(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
-        self.log
-            .holders
-            .iter()
-            .copied()
-            .filter(move |node| *node != me)
+        self.log.holders.iter().copied().filter(move |node| *node != me)
     }
 
     /// The checksum of a block, if it is in memory.

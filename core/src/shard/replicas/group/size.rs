@@ -24,14 +24,9 @@ impl Group {
         let tail = self.tail();
         let last = offset.0.checked_sub(1).map(Offset);
         let index = (last.and_then(|it| tail.index_of_offset(it))).unwrap_or(tail.base().index);
-        let ends_there = tail
-            .base_at(index)
-            .is_some_and(|it| it.next_offset == offset);
+        let ends_there = tail.base_at(index).is_some_and(|it| it.next_offset == offset);
         let in_tail = ends_there.then_some(index);
-        in_tail
-            .into_iter()
-            .chain(self.segments.first_index_at(offset))
-            .min()
+        in_tail.into_iter().chain(self.segments.first_index_at(offset)).min()
     }
 
     /// The bytes from the block that has this offset on.

@@ -15,20 +15,11 @@ struct Model {
 
 impl Model {
     fn new(log_count: u32, shard: u16, shard_count: usize) -> Self {
-        let voter = |id| Voter {
-            id: NodeId(id),
-            name: String::new(),
-            address: String::new(),
-        };
-        let log = |group| LogName {
-            group: GroupId(group),
-            name: String::new(),
-        };
+        let voter = |id| Voter { id: NodeId(id), name: String::new(), address: String::new() };
+        let log = |group| LogName { group: GroupId(group), name: String::new() };
         let logs: Vec<_> = (1..=log_count).map(log).collect();
         let placement = Placement::even(shard_count, logs.len()).unwrap();
-        let own = logs
-            .iter()
-            .filter(|log| placement.shard_of(log.group) == ShardId(shard));
+        let own = logs.iter().filter(|log| placement.shard_of(log.group) == ShardId(shard));
         let view = |log: &LogName| LogView {
             voters: &[NodeId(1), NodeId(2), NodeId(3)],
             assigned: &[],
@@ -53,28 +44,19 @@ impl Model {
     fn run(&mut self, seconds: u64) -> [usize; 3] {
         for _ in 0..10 * seconds {
             self.now = self.now.after(Nanos::from_millis(100));
-            let peers = (2..)
-                .map(NodeId)
-                .zip(self.stable_since[1..].iter().copied());
+            let peers = (2..).map(NodeId).zip(self.stable_since[1..].iter().copied());
             if !self.balancer.begin_round(self.now, &self.topology, peers) {
                 continue;
             }
             let epoch = self.logs.iter().map(|log| log.term.0).sum();
-            let moves = self
-                .balancer
-                .plan(self.now, epoch, self.logs.iter().copied(), |_, _| true);
+            let moves = self.balancer.plan(self.now, epoch, self.logs.iter().copied(), |_, _| true);
             assert!(moves.len() <= (self.logs.len() / 8).clamp(1, 128));
             for (position, to) in moves.into_iter().filter(|_| self.transfers_succeed) {
                 self.logs[position].leader = Some(to);
                 self.logs[position].term.0 += 1;
             }
         }
-        [1, 2, 3].map(|id| {
-            self.logs
-                .iter()
-                .filter(|log| log.leader == Some(NodeId(id)))
-                .count()
-        })
+        [1, 2, 3].map(|id| self.logs.iter().filter(|log| log.leader == Some(NodeId(id))).count())
     }
 }
 
@@ -83,12 +65,7 @@ fn leaders_spread_after_the_hold_off_and_then_stay() {
     let mut model = Model::new(16, 0, 1);
     assert_eq!(model.run(4), [16, 0, 0]);
     assert_eq!(model.run(7), [6, 5, 5]);
-    assert!(
-        model
-            .logs
-            .windows(2)
-            .all(|pair| pair[0].leader != pair[1].leader)
-    );
+    assert!(model.logs.windows(2).all(|pair| pair[0].leader != pair[1].leader));
     model.run(600);
     assert_eq!(model.balancer.move_count, 10);
     assert_eq!(Model::new(1, 0, 1).run(60), [1, 0, 0]);
@@ -140,10 +117,7 @@ fn failed_transfers_back_off() {
     let mut model = Model::new(3, 0, 1);
     model.transfers_succeed = false;
     model.run(100);
-    assert_eq!(
-        model.balancer.move_count, 6,
-        "each peer after 5, 20 and 50 s"
-    );
+    assert_eq!(model.balancer.move_count, 6, "each peer after 5, 20 and 50 s");
 }
 
 #[test]
@@ -161,9 +135,7 @@ fn a_drained_node_gets_no_log_and_gives_up_its_own() {
     std::sync::Arc::make_mut(model.topology.nodes.get_mut(&NodeId(2)).unwrap()).avoids_leading =
         true;
     assert_eq!(model.run(20), [2, 0, 2]);
-    let moves = model
-        .balancer
-        .plan_drain(model.now, model.logs.iter().copied(), |_, _| true);
+    let moves = model.balancer.plan_drain(model.now, model.logs.iter().copied(), |_, _| true);
     assert_eq!(moves, [(0, NodeId(3)), (1, NodeId(3))]);
 }
 
@@ -174,19 +146,13 @@ fn quotas_are_even_when_every_log_has_other_voters() {
     topology.nodes = (0..12).map(|id| (NodeId(id), node.clone())).collect();
     for set in (0..1_u32 << 12).filter(|set| set.count_ones() == 3) {
         let voters = (0..12).filter(|id| set >> id & 1 == 1).map(NodeId);
-        topology.logs.insert(
-            GroupId(set),
-            Log::new("", ShardId(0), voters.collect()).into(),
-        );
+        topology.logs.insert(GroupId(set), Log::new("", ShardId(0), voters.collect()).into());
     }
     let mut totals = [0; 12];
     for (node, quota) in quotas(&topology, ShardId(0)).into_values().flatten() {
         totals[node.0 as usize] += quota;
     }
-    assert!(
-        totals.iter().all(|total| (17..=20).contains(total)),
-        "{totals:?}"
-    );
+    assert!(totals.iter().all(|total| (17..=20).contains(total)), "{totals:?}");
 }
 
 /// Every node runs a balancer, and all decide at once.
@@ -219,17 +185,11 @@ fn each_topics_leaders_spread_and_then_stay() {
             }
         }
         for topic in TOPICS.map(Some).into_iter().chain([None]) {
-            let logs = model
-                .logs
-                .iter()
-                .filter(|it| topic.is_none() || it.topic == topic);
+            let logs = model.logs.iter().filter(|it| topic.is_none() || it.topic == topic);
             let counts = leader_counts(logs);
             let mut counts = nodes.map(|it| counts.get(&it).copied().unwrap_or(0));
             counts.sort_unstable();
-            assert!(
-                counts[2] <= counts[0] + 1,
-                "seed {seed}, {topic:?}: {counts:?}"
-            );
+            assert!(counts[2] <= counts[0] + 1, "seed {seed}, {topic:?}: {counts:?}");
         }
     }
 }

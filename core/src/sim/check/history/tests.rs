@@ -11,12 +11,7 @@ const SECOND: Identity = (2, 1);
 
 /// What two producers send, in the order of the log: five records.
 fn sent() -> [Appended; 4] {
-    [
-        append(1, 0, 2),
-        append(2, 0, 1),
-        append(1, 2, 1),
-        append(2, 1, 1),
-    ]
+    [append(1, 0, 2), append(2, 0, 1), append(1, 2, 1), append(2, 1, 1)]
 }
 
 /// A no-op followed by one block per append.
@@ -52,9 +47,7 @@ fn with_acks() -> Fixture {
 /// Records an acknowledgement. Returns whether it is a duplicate.
 fn acknowledge(fixture: &mut Fixture, identity: Identity, sequence: u64, offset: u64) -> bool {
     let committed = fixture.oracle.committed(0);
-    fixture
-        .history
-        .on_acked(0, identity, sequence, offset, committed)
+    fixture.history.on_acked(0, identity, sequence, offset, committed)
 }
 
 /// Audits a replica whose whole log arrives in these replies.
@@ -69,10 +62,7 @@ fn audit(fixture: &Fixture, replies: &[&[BytesMut]]) {
 #[test]
 fn a_complete_replica_passes_the_audit() {
     let (log, mut fixture) = (blocks(&sent()), with_acks());
-    assert!(
-        acknowledge(&mut fixture, FIRST, 0, 0),
-        "the acknowledgement is a duplicate"
-    );
+    assert!(acknowledge(&mut fixture, FIRST, 0, 0), "the acknowledgement is a duplicate");
     audit(&fixture, &[&log]);
     audit(&fixture, &[&log[..2], &log[2..]]);
     audit(&fixture, &[&log[1..]]);
@@ -84,14 +74,8 @@ fn wrong_or_missing_blocks_fail_the_audit() {
     let mut other = log.clone();
     other[2] = block(3, 2, &[append(2, 1, 1)]);
     let cases: [(&str, &[&[BytesMut]]); 5] = [
-        (
-            "a replica's block 3 differs from the committed one",
-            &[&other],
-        ),
-        (
-            "block indexes have a gap",
-            &[&[log[1].clone(), log[3].clone()]],
-        ),
+        ("a replica's block 3 differs from the committed one", &[&other]),
+        ("block indexes have a gap", &[&[log[1].clone(), log[3].clone()]]),
         ("block indexes decrease", &[&log, &log[4..]]),
         ("record offsets have a gap", &[&log[2..]]),
         ("record offsets have a gap", &[&log[..2], &log[3..]]),
@@ -103,29 +87,17 @@ fn wrong_or_missing_blocks_fail_the_audit() {
 
 #[test]
 fn unsent_or_misordered_appends_fail_the_audit() {
-    let next_epoch = |sequence| Appended {
-        epoch: 2,
-        ..append(1, sequence, 1)
-    };
+    let next_epoch = |sequence| Appended { epoch: 2, ..append(1, sequence, 1) };
     let cases: [(&str, &[Appended]); 6] = [
         ("stored append (3, 1) 0 was never sent", &[append(3, 0, 1)]),
         ("an append's record count changed", &[append(1, 0, 3)]),
-        (
-            "producer (1, 1) has sequence 2 instead of 0",
-            &[append(1, 2, 1)],
-        ),
-        (
-            "producer (1, 1) has sequence 0 instead of 2",
-            &[append(1, 0, 2), append(1, 0, 2)],
-        ),
+        ("producer (1, 1) has sequence 2 instead of 0", &[append(1, 2, 1)]),
+        ("producer (1, 1) has sequence 0 instead of 2", &[append(1, 0, 2), append(1, 0, 2)]),
         (
             "fenced producer epoch (1, 1) has appended",
             &[append(1, 0, 2), next_epoch(0), append(1, 2, 1)],
         ),
-        (
-            "producer (1, 2) has sequence 1 instead of 0",
-            &[next_epoch(1)],
-        ),
+        ("producer (1, 2) has sequence 1 instead of 0", &[next_epoch(1)]),
     ];
     for (message, appends) in cases {
         let log = blocks(appends);
@@ -144,18 +116,12 @@ fn replies_that_contradict_the_log_are_detected() {
             fixture.history.on_append(FIRST, 3, 1, 0);
             acknowledge(fixture, FIRST, 3, 4);
         }),
-        (
-            "append (2, 1) 1 is not at its acknowledged offset",
-            |fixture| {
-                acknowledge(fixture, SECOND, 1, 3);
-            },
-        ),
-        (
-            "append (1, 1) 0 is acknowledged at both 0 and 1",
-            |fixture| {
-                acknowledge(fixture, FIRST, 0, 1);
-            },
-        ),
+        ("append (2, 1) 1 is not at its acknowledged offset", |fixture| {
+            acknowledge(fixture, SECOND, 1, 3);
+        }),
+        ("append (1, 1) 0 is acknowledged at both 0 and 1", |fixture| {
+            acknowledge(fixture, FIRST, 0, 1);
+        }),
         ("an append acknowledged at 5 is not committed", |fixture| {
             acknowledge(fixture, FIRST, 2, 5);
         }),
@@ -172,13 +138,10 @@ fn replies_that_contradict_the_log_are_detected() {
             let requested_at = fixture.history.tick();
             fixture.history.on_end(0, 2, requested_at);
         }),
-        (
-            "a read returns end 6 beyond the committed end 5",
-            |fixture| {
-                let committed = fixture.oracle.committed(0);
-                fixture.history.on_end_seen(0, 6, committed);
-            },
-        ),
+        ("a read returns end 6 beyond the committed end 5", |fixture| {
+            let committed = fixture.oracle.committed(0);
+            fixture.history.on_end_seen(0, 6, committed);
+        }),
     ];
     for (message, mutate) in cases {
         assert_violates(message, || {
@@ -207,12 +170,9 @@ fn the_audit_continues_after_a_trim() {
     let fixture = with_appends(&log);
     let mut audit = Audit::new(0);
     audit.on_start(3, &fixture.oracle, &fixture.history);
-    assert_violates(
-        "a read above the start offset is answered as trimmed",
-        || {
-            audit.on_start(3, &fixture.oracle, &fixture.history);
-        },
-    );
+    assert_violates("a read above the start offset is answered as trimmed", || {
+        audit.on_start(3, &fixture.oracle, &fixture.history);
+    });
     let kept = log[3..].concat();
     audit.on_blocks(&kept, &fixture.oracle, &fixture.history);
     audit.finish(&fixture.history, |_| 0);
@@ -234,26 +194,11 @@ fn reads_must_return_the_requested_committed_blocks() {
     let leap = block(3, 4, &[append(1, 2, 1)]);
     let cases: [(&str, u32, u64, &[BytesMut]); 7] = [
         ("a read returns a block of another log", 2, 0, &log),
-        (
-            "block indexes have a gap",
-            1,
-            0,
-            &[log[1].clone(), log[3].clone()],
-        ),
+        ("block indexes have a gap", 1, 0, &[log[1].clone(), log[3].clone()]),
         ("block offsets have a gap", 1, 0, &[log[1].clone(), leap]),
-        (
-            "the first block starts after the requested offset",
-            1,
-            1,
-            &log[2..],
-        ),
+        ("the first block starts after the requested offset", 1, 1, &log[2..]),
         ("a read returns uncommitted block 3", 1, 2, &[other]),
-        (
-            "the blocks end before the requested offset",
-            1,
-            2,
-            &log[1..2],
-        ),
+        ("the blocks end before the requested offset", 1, 2, &log[1..2]),
         ("a read returns an invalid block", 1, 0, &[torn]),
     ];
     for (message, group, from, blocks) in cases {

@@ -28,13 +28,7 @@ impl GroupState {
             self.first_segment = self.first_segment.max(first_segment);
         }
         match item {
-            Item::Tombstone {
-                lsn,
-                is_repeated,
-                removed_at,
-                next_segment,
-                ..
-            } => {
+            Item::Tombstone { lsn, is_repeated, removed_at, next_segment, .. } => {
                 if !is_repeated || lsn > self.tombstone.0 {
                     if !self.sums.is_empty() {
                         self.deleted = std::mem::take(&mut self.sums);
@@ -50,9 +44,7 @@ impl GroupState {
                 self.sums.truncate(at);
                 self.sums.push(sum);
             }
-            Item::Hard {
-                hard, is_unsure, ..
-            } => {
+            Item::Hard { hard, is_unsure, .. } => {
                 if hard.term < self.hard.term {
                     return Err("a durable term decreases");
                 }
@@ -65,24 +57,14 @@ impl GroupState {
                 (self.hard, self.is_unsure) = (hard, is_unsure);
                 self.remember(hard);
             }
-            Item::Checkpoint {
-                index,
-                sum,
-                restores: true,
-                ..
-            } => {
+            Item::Checkpoint { index, sum, restores: true, .. } => {
                 // The snapshot replaces the earlier blocks, which are committed and no longer checked.
                 let last = usize::try_from(index.0).expect("small logs");
                 assert!(last > 0, "a snapshot has no last block");
                 self.sums = vec![0; last];
                 self.sums[last - 1] = sum;
             }
-            Item::Checkpoint {
-                index,
-                sum,
-                is_bare,
-                ..
-            } => {
+            Item::Checkpoint { index, sum, is_bare, .. } => {
                 let through = usize::try_from(index.0).expect("small logs");
                 if is_bare && through > self.sums.len() {
                     // The missing blocks are abandoned. `track_rebuild` accepts the later ones unchecked.

@@ -62,49 +62,23 @@ fn recovery_must_find_the_durable_writes_and_a_prefix_of_the_rest() {
         follower(hard(3, 0), &DURABLE, 0),
     ];
     for raft in others {
-        assert_violates(
-            "the recovered state matches no prefix of the writes",
-            || {
-                recover(&mut ended(), &raft);
-            },
-        );
+        assert_violates("the recovered state matches no prefix of the writes", || {
+            recover(&mut ended(), &raft);
+        });
     }
 }
 
 #[test]
 fn a_replica_that_lost_data_must_be_unsure() {
-    let (log, votes) = (
-        Doubt {
-            log: true,
-            ..Doubt::default()
-        },
-        Doubt {
-            vote: true,
-            ..Doubt::default()
-        },
-    );
+    let (log, votes) =
+        (Doubt { log: true, ..Doubt::default() }, Doubt { vote: true, ..Doubt::default() });
     recover(&mut damaged(), &unsure_replica(hard(2, 1), &ALL[..1], log));
     recover(&mut damaged(), &unsure_replica(hard(2, 0), &DURABLE, votes));
     recover(&mut damaged(), &unsure_replica(hard(1, 0), &[], Doubt::ALL));
     let cases = [
-        (
-            "a replica lost blocks without becoming unsure",
-            hard(2, 1),
-            &ALL[..1],
-            votes,
-        ),
-        (
-            "a replica lost a vote without becoming unsure",
-            hard(2, 0),
-            &DURABLE[..],
-            log,
-        ),
-        (
-            "a replica lost a vote without becoming unsure",
-            hard(2, 2),
-            &DURABLE,
-            log,
-        ),
+        ("a replica lost blocks without becoming unsure", hard(2, 1), &ALL[..1], votes),
+        ("a replica lost a vote without becoming unsure", hard(2, 0), &DURABLE[..], log),
+        ("a replica lost a vote without becoming unsure", hard(2, 2), &DURABLE, log),
     ];
     for (message, hard, blocks, doubt) in cases {
         let raft = unsure_replica(hard, blocks, doubt);
@@ -117,10 +91,7 @@ fn a_replica_that_lost_data_must_be_unsure() {
 #[test]
 fn a_vote_counts_after_its_disk_has_lost_it() {
     let mut ledger = damaged();
-    recover(
-        &mut ledger,
-        &unsure_replica(hard(2, 0), &DURABLE, Doubt::ALL),
-    );
+    recover(&mut ledger, &unsure_replica(hard(2, 0), &DURABLE, Doubt::ALL));
     let opening = batch(Lsn(8192), vec![vote(3, 2)]);
     ledger.on_store(WriteId(1), true, vec![opening]);
     ledger.on_stored(WriteId(1));
@@ -150,10 +121,7 @@ fn recovered_writes_must_be_synced() {
 fn state_recovered_beyond_a_gap_is_binding_after_the_first_write() {
     let next = |has_opened: bool| {
         let mut ledger = damaged();
-        recover(
-            &mut ledger,
-            &unsure_replica(hard(3, 2), &DURABLE, Doubt::ALL),
-        );
+        recover(&mut ledger, &unsure_replica(hard(3, 2), &DURABLE, Doubt::ALL));
         ledger.on_store(WriteId(1), true, vec![batch(Lsn(8192), Vec::new())]);
         if has_opened {
             ledger.on_stored(WriteId(1));
@@ -163,9 +131,7 @@ fn state_recovered_beyond_a_gap_is_binding_after_the_first_write() {
         recover(&mut ledger, &follower(hard(2, 1), &DURABLE, 0));
     };
     next(false);
-    assert_violates("a replica lost a vote without becoming unsure", || {
-        next(true)
-    });
+    assert_violates("a replica lost a vote without becoming unsure", || next(true));
 }
 
 #[test]
@@ -194,10 +160,7 @@ fn journal_items_must_continue_the_stored_state() {
         ("a durable term decreases", vote(1, 0)),
         ("a durable vote is changed or withdrawn", vote(2, 2)),
         ("a durable vote is changed or withdrawn", vote(2, 0)),
-        (
-            "a checkpoint covers blocks that were never stored",
-            checkpoint(4, false),
-        ),
+        ("a checkpoint covers blocks that were never stored", checkpoint(4, false)),
         ("a snapshot has no last block", checkpoint(0, true)),
     ];
     for (message, item) in cases {
@@ -238,19 +201,12 @@ fn deleting_segments_needs_a_durable_checkpoint() {
 
 #[test]
 fn a_disk_is_rebuilt_once_the_cleared_unsure_flag_is_durable() {
-    let doubt = Doubt {
-        log: true,
-        ..Doubt::default()
-    };
+    let doubt = Doubt { log: true, ..Doubt::default() };
     let mut ledger = damaged();
     recover(&mut ledger, &unsure_replica(hard(2, 1), &ALL[..1], doubt));
     let sure = follower(hard(2, 1), &ALL[..1], 0);
     for (write, is_unsure) in [(1, true), (2, false)] {
-        let said = Item::Hard {
-            group: LOG,
-            hard: hard(2, 1),
-            is_unsure,
-        };
+        let said = Item::Hard { group: LOG, hard: hard(2, 1), is_unsure };
         let lsn = Lsn(4096 * (1 + write));
         ledger.on_store(WriteId(write), write == 1, vec![batch(lsn, vec![said])]);
         ledger.on_stored(WriteId(write));

@@ -53,10 +53,7 @@ impl Oracle {
                 );
             }
             Message::VoteRequest(body) => {
-                let end = (
-                    Term(body.last_term.to_native()),
-                    Index(body.last_index.to_native()),
-                );
+                let end = (Term(body.last_term.to_native()), Index(body.last_index.to_native()));
                 assert!(
                     end >= disk.removed_at(self.group(body.group.to_native())),
                     "a replica that was created again campaigns with a log from before its removal"
@@ -92,9 +89,7 @@ impl Oracle {
             }
             Message::AppendEntries(body) => {
                 let term = Term(body.term.to_native());
-                let leader = self.records[self.group(body.group.to_native())]
-                    .leaders
-                    .get(&term);
+                let leader = self.records[self.group(body.group.to_native())].leaders.get(&term);
                 assert!(
                     leader == Some(&node),
                     "a node sends blocks in term {term} without being its leader"
@@ -108,10 +103,7 @@ impl Oracle {
     /// only if the node is still in that term.
     fn is_durable(&self, node: Party, group: usize, term: Term, index: Index) -> bool {
         let (disk, replica) = (&self.ledgers[node], &self.replicas[node][group]);
-        let sum = index
-            .0
-            .checked_sub(1)
-            .and_then(|at| replica.sums.get(at as usize));
+        let sum = index.0.checked_sub(1).and_then(|at| replica.sums.get(at as usize));
         if disk.had_before_deletion(group, index) {
             return true;
         }

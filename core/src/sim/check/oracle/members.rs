@@ -30,10 +30,7 @@ impl Disks<'_> {
     ) -> Result<(), usize> {
         let selects = |node: NodeId| match self.ids[party_of(node)] == node {
             true => selects(&self.current[party_of(node)]),
-            false => self
-                .wiped
-                .iter()
-                .any(|(id, disk)| *id == node && selects(disk)),
+            false => self.wiped.iter().any(|(id, disk)| *id == node && selects(disk)),
         };
         is_quorum(members, selects).then_some(()).ok_or_else(|| {
             members
@@ -50,16 +47,13 @@ impl Oracle {
     pub(crate) fn add_log(&mut self, group: GroupId, founders: &[NodeId]) -> usize {
         let position = self.group(group.0);
         let founders = Configuration::new(founders, &[], &[]).expect("valid founders");
-        self.records[position]
-            .configurations
-            .insert((Index(0), 0), founders);
+        self.records[position].configurations.insert((Index(0), 0), founders);
         position
     }
 
     pub(crate) fn on_wiped(&mut self, node: Party, id: NodeId, ring: Ring) {
         let disk = std::mem::replace(&mut self.ledgers[node], Ledger::new(&self.groups, ring));
-        self.wiped
-            .push((std::mem::replace(&mut self.ids[node], id), disk));
+        self.wiped.push((std::mem::replace(&mut self.ids[node], id), disk));
         self.replicas[node].fill_with(Replica::default);
     }
 
@@ -73,20 +67,12 @@ impl Oracle {
             }
             index => sum_at(raft, index) == *sum,
         };
-        record
-            .configurations
-            .keys()
-            .copied()
-            .rfind(is_in_log)
-            .expect("the log has founders")
+        record.configurations.keys().copied().rfind(is_in_log).expect("the log has founders")
     }
 
     /// Records a leader's new configuration, and checks the one that any replica uses.
     pub(super) fn check_members(&mut self, node: Party, group: usize, raft: &Raft) {
-        let (mut key, block) = (
-            self.configuration_key(group, raft),
-            raft.configuration_block(),
-        );
+        let (mut key, block) = (self.configuration_key(group, raft), raft.configuration_block());
         // A leader can propose a change and step down within one turn.
         let is_proposer = self.records[group].leaders.get(&block.term) == Some(&node)
             && raft.tail().term_at(block.index) == Some(block.term);
@@ -112,9 +98,8 @@ impl Oracle {
             raft.configuration()
         );
         let silent_at = |node| {
-            raft.progress(node).map_or(Nanos(u64::MAX), |it| {
-                it.heard_at().after(raft.timeouts().election)
-            })
+            raft.progress(node)
+                .map_or(Nanos(u64::MAX), |it| it.heard_at().after(raft.timeouts().election))
         };
         assert!(
             !raft.is_leader() || is_quorum(members, |node| silent_at(node) >= raft.deadline()),

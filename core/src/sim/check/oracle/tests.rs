@@ -44,9 +44,7 @@ impl Oracle {
             trim: block.trim().map(|before| before.0),
         };
         let marks = &mut Marks::default();
-        record
-            .trim_history
-            .on_commit(header.index, Some(&content), marks);
+        record.trim_history.on_commit(header.index, Some(&content), marks);
         record.committed.push(Committed {
             sum: header.sum,
             end_offset: header.next_offset().0,
@@ -64,10 +62,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let mut cluster = Self {
-            oracle: Oracle::new(&[LOG], &swarm()),
-            marks: Marks::default(),
-        };
+        let mut cluster = Self { oracle: Oracle::new(&[LOG], &swarm()), marks: Marks::default() };
         for node in [0, 1] {
             cluster.write(node, vote(2, 1));
             cluster.write(node, stored(1, COMMITTED[0]));
@@ -120,12 +115,7 @@ fn frame(body: &impl Body) -> BytesMut {
 
 /// A replica that is installing a snapshot through this block, which is not durable yet.
 fn restored(index: u64, sum: u32) -> Raft {
-    let base = Base {
-        index: Index(index),
-        term: Term(2),
-        sum,
-        next_offset: Offset(index),
-    };
+    let base = Base { index: Index(index), term: Term(2), sum, next_offset: Offset(index) };
     let (mut raft, mut out) = (follower(hard(2, 0), &[], 0), Outbox::default());
     let (now, from) = (Nanos(1), NodeId(2));
     assert!(raft.offer(now, from, Term(2), &base, &mut out));
@@ -135,19 +125,8 @@ fn restored(index: u64, sum: u32) -> Raft {
 
 /// A replica recovered with segments through this block.
 fn found(index: u64, sum: u32) -> Raft {
-    let base = Base {
-        index: Index(index),
-        term: Term(2),
-        sum,
-        next_offset: Offset(index),
-    };
-    Raft::new(
-        Nanos(0),
-        config(3),
-        hard(2, 0),
-        Tail::new(base),
-        Index(index),
-    )
+    let base = Base { index: Index(index), term: Term(2), sum, next_offset: Offset(index) };
+    Raft::new(Nanos(0), config(3), hard(2, 0), Tail::new(base), Index(index))
 }
 
 /// A replica that follows this node in the second term.
@@ -162,10 +141,7 @@ fn follower_of(leader: u64) -> Raft {
 fn candidate() -> Raft {
     let tail = tail(Base::default(), &MORE);
     let mut raft = Raft::new(Nanos(0), config(1), hard(2, 0), tail, Index(1));
-    let mut out = Outbox {
-        lsn: Lsn(1 << 20),
-        ..Outbox::default()
-    };
+    let mut out = Outbox { lsn: Lsn(1 << 20), ..Outbox::default() };
     raft.tick(Nanos(1), &mut out);
     raft
 }
@@ -200,30 +176,23 @@ fn safety_violations_are_detected() {
         ("two leaders of term 2: 0 and 1", |cluster| {
             cluster.observe(1, &leader(2, &COMMITTED, 0));
         }),
-        (
-            "a leader of term 3 is elected with only 1 durable votes",
-            |cluster| cluster.elect(1, 1, &COMMITTED, 2),
-        ),
-        (
-            "a leader of term 3 is elected with only 1 durable votes",
-            |cluster| {
-                // A later term on other disks is no evidence that they voted.
-                cluster.write(0, vote(4, 0));
-                cluster.write(2, vote(4, 0));
-                cluster.elect(1, 1, &COMMITTED, 2);
-            },
-        ),
+        ("a leader of term 3 is elected with only 1 durable votes", |cluster| {
+            cluster.elect(1, 1, &COMMITTED, 2)
+        }),
+        ("a leader of term 3 is elected with only 1 durable votes", |cluster| {
+            // A later term on other disks is no evidence that they voted.
+            cluster.write(0, vote(4, 0));
+            cluster.write(2, vote(4, 0));
+            cluster.elect(1, 1, &COMMITTED, 2);
+        }),
         ("a leader lacks committed blocks", |cluster| {
             cluster.elect(2, 1, &[], 0);
         }),
-        (
-            "a leader's block 2 differs from the committed one",
-            |cluster| {
-                cluster.write(2, stored(1, COMMITTED[0]));
-                cluster.write(2, stored(2, (1, 99)));
-                cluster.elect(2, 1, &[COMMITTED[0], (1, 99)], 0);
-            },
-        ),
+        ("a leader's block 2 differs from the committed one", |cluster| {
+            cluster.write(2, stored(1, COMMITTED[0]));
+            cluster.write(2, stored(2, (1, 99)));
+            cluster.elect(2, 1, &[COMMITTED[0], (1, 99)], 0);
+        }),
         ("two blocks have index 2 and term 2", |cluster| {
             cluster.observe(2, &follower(hard(2, 0), &[COMMITTED[0], (2, 99)], 0));
         }),
@@ -237,14 +206,11 @@ fn safety_violations_are_detected() {
         ("a follower commits a block before its leader", |cluster| {
             cluster.observe(1, &follower(hard(2, 1), &MORE, 3));
         }),
-        (
-            "a leader commits by counting a block of an older term",
-            |cluster| {
-                cluster.write(0, stored(3, MORE[2]));
-                cluster.write(1, stored(3, MORE[2]));
-                cluster.elect(0, 1, &MORE, 3);
-            },
-        ),
+        ("a leader commits by counting a block of an older term", |cluster| {
+            cluster.write(0, stored(3, MORE[2]));
+            cluster.write(1, stored(3, MORE[2]));
+            cluster.elect(0, 1, &MORE, 3);
+        }),
         ("a committed block is truncated", |cluster| {
             cluster.observe(1, &follower(hard(2, 1), &COMMITTED[..1], 1));
         }),
@@ -254,10 +220,9 @@ fn safety_violations_are_detected() {
         ("a term decreases", |cluster| {
             cluster.observe(2, &follower(hard(1, 0), &[], 0));
         }),
-        (
-            "block 3 is reported durable but is not on disk",
-            |cluster| cluster.observe(1, &follower(hard(2, 1), &MORE, 2)),
-        ),
+        ("block 3 is reported durable but is not on disk", |cluster| {
+            cluster.observe(1, &follower(hard(2, 1), &MORE, 2))
+        }),
         ("a snapshot replaces committed blocks", |cluster| {
             cluster.observe(1, &restored(2, 12));
         }),
@@ -290,44 +255,16 @@ fn invalid_state_transitions_are_detected() {
     next(&leads, &leader(3, &MORE, 3));
     next(&leads, &follower(hard(4, 2), &COMMITTED, 2));
     let cases = [
-        (
-            "terms never go down",
-            &voted,
-            follower(hard(2, 0), &MORE, 1),
-        ),
-        (
-            "the commit index never goes down",
-            &leads,
-            leader(3, &MORE, 0),
-        ),
-        (
-            "the base never goes down",
-            &found(2, 12),
-            follower(hard(2, 0), &COMMITTED, 2),
-        ),
-        (
-            "a vote is never moved or taken back",
-            &voted,
-            follower(hard(3, 2), &MORE, 1),
-        ),
-        (
-            "only a candidate becomes leader",
-            &voted,
-            leader(3, &MORE, 1),
-        ),
+        ("terms never go down", &voted, follower(hard(2, 0), &MORE, 1)),
+        ("the commit index never goes down", &leads, leader(3, &MORE, 0)),
+        ("the base never goes down", &found(2, 12), follower(hard(2, 0), &COMMITTED, 2)),
+        ("a vote is never moved or taken back", &voted, follower(hard(3, 2), &MORE, 1)),
+        ("only a candidate becomes leader", &voted, leader(3, &MORE, 1)),
         ("a leader only appends", &leads, leader(3, &COMMITTED, 1)),
-        (
-            "a leader changes no block",
-            &leads,
-            leader(3, &[COMMITTED[0], (1, 12), (1, 13)], 1),
-        ),
+        ("a leader changes no block", &leads, leader(3, &[COMMITTED[0], (1, 12), (1, 13)], 1)),
         ("a leader does not campaign", &leads, candidate()),
         ("a term has one leader", &follower_of(2), follower_of(3)),
-        (
-            "rounds never go down",
-            &confirming_read(),
-            leader(2, &COMMITTED, 0),
-        ),
+        ("rounds never go down", &confirming_read(), leader(2, &COMMITTED, 0)),
     ];
     for (message, before, after) in cases {
         assert_violates(message, || next(before, &after));
@@ -338,19 +275,10 @@ fn invalid_state_transitions_are_detected() {
 fn a_start_offset_must_come_from_a_committed_trim() {
     let cluster = || {
         let mut cluster = Cluster::new();
-        let trim = Content {
-            group: LOG,
-            index: Index(2),
-            sum: 12,
-            appends: Vec::new(),
-            trim: Some(2),
-        };
+        let trim =
+            Content { group: LOG, index: Index(2), sum: 12, appends: Vec::new(), trim: Some(2) };
         let trim_history = &mut cluster.oracle.records[0].trim_history;
-        let first = Content {
-            appends: vec![append(1, 0, 3)],
-            trim: None,
-            ..trim.clone()
-        };
+        let first = Content { appends: vec![append(1, 0, 3)], trim: None, ..trim.clone() };
         trim_history.on_commit(Index(1), Some(&first), &mut cluster.marks);
         trim_history.on_commit(Index(2), Some(&trim), &mut cluster.marks);
         cluster.oracle.check_start(1, 0, 2);
@@ -370,17 +298,8 @@ fn a_start_offset_must_come_from_a_committed_trim() {
 
 #[test]
 fn messages_sent_before_their_state_is_durable_are_detected() {
-    let granted = |term| VoteReply {
-        term,
-        granted: 1,
-        group: LOG.0,
-        ..VoteReply::default()
-    };
-    let candidacy = |term| VoteRequest {
-        term,
-        group: LOG.0,
-        ..VoteRequest::default()
-    };
+    let granted = |term| VoteReply { term, granted: 1, group: LOG.0, ..VoteReply::default() };
+    let candidacy = |term| VoteRequest { term, group: LOG.0, ..VoteRequest::default() };
     let ack = |term, index| AppendEntriesAck {
         term,
         index,
@@ -389,19 +308,10 @@ fn messages_sent_before_their_state_is_durable_are_detected() {
         ..AppendEntriesAck::default()
     };
     let beat = |durable| HeartbeatAck {
-        acks: vec![BeatAck {
-            term: 2,
-            durable,
-            group: LOG.0,
-            ..BeatAck::default()
-        }],
+        acks: vec![BeatAck { term: 2, durable, group: LOG.0, ..BeatAck::default() }],
         ..HeartbeatAck::default()
     };
-    let blocks = AppendEntries {
-        term: 2,
-        group: LOG.0,
-        ..AppendEntries::default()
-    };
+    let blocks = AppendEntries { term: 2, group: LOG.0, ..AppendEntries::default() };
     let mut cluster = Cluster::new();
     cluster.write(2, vote(2, 3));
     cluster.send(2, &granted(2));
@@ -410,18 +320,12 @@ fn messages_sent_before_their_state_is_durable_are_detected() {
     cluster.send(1, &beat(2));
     cluster.send(0, &blocks);
     let cases: [(&str, &dyn Fn()); 7] = [
-        (
-            "a vote for 3 in term 1 is sent before it is durable: the disk has",
-            &|| {
-                cluster.send(1, &granted(1));
-            },
-        ),
-        (
-            "a vote for 3 in term 2 is sent before it is durable: the disk has",
-            &|| {
-                cluster.send(1, &granted(2));
-            },
-        ),
+        ("a vote for 3 in term 1 is sent before it is durable: the disk has", &|| {
+            cluster.send(1, &granted(1));
+        }),
+        ("a vote for 3 in term 2 is sent before it is durable: the disk has", &|| {
+            cluster.send(1, &granted(2));
+        }),
         ("a vote request is sent before its term is durable", &|| {
             cluster.send(1, &candidacy(3));
         }),
@@ -431,16 +335,10 @@ fn messages_sent_before_their_state_is_durable_are_detected() {
         ("a reply is sent before its term is durable", &|| {
             cluster.send(1, &ack(3, 2));
         }),
-        (
-            "a heartbeat reply wrongly reports block 3 as durable",
-            &|| {
-                cluster.send(1, &beat(3));
-            },
-        ),
-        (
-            "a node sends blocks in term 2 without being its leader",
-            &|| cluster.send(1, &blocks),
-        ),
+        ("a heartbeat reply wrongly reports block 3 as durable", &|| {
+            cluster.send(1, &beat(3));
+        }),
+        ("a node sends blocks in term 2 without being its leader", &|| cluster.send(1, &blocks)),
     ];
     for (message, mutate) in cases {
         assert_violates(message, mutate);
@@ -454,21 +352,12 @@ fn messages_sent_before_their_state_is_durable_are_detected() {
 
 #[test]
 fn appends_must_commit_once_and_in_order() {
-    let second_epoch = Appended {
-        epoch: 2,
-        ..append(1, 0, 1)
-    };
+    let second_epoch = Appended { epoch: 2, ..append(1, 0, 1) };
     let on_commit = |last: Appended| {
         let mut record = GroupRecord::default();
         let appends = [append(1, 0, 2), append(2, 0, 1), append(1, 2, 1)];
         for (index, append) in (1..).map(Index).zip(appends.into_iter().chain([last])) {
-            let content = Content {
-                group: LOG,
-                index,
-                sum: 0,
-                appends: vec![append],
-                trim: None,
-            };
+            let content = Content { group: LOG, index, sum: 0, appends: vec![append], trim: None };
             record.contents.insert((index, 0), content);
             record.on_commit(index, 0, &mut Marks::default());
         }
@@ -481,13 +370,8 @@ fn appends_must_commit_once_and_in_order() {
             on_commit(again);
         });
     }
-    let content = Content {
-        group: LOG,
-        index: Index(5),
-        sum: 0,
-        appends: vec![append(1, 3, 1)],
-        trim: None,
-    };
+    let content =
+        Content { group: LOG, index: Index(5), sum: 0, appends: vec![append(1, 3, 1)], trim: None };
     record.contents.insert((Index(5), 0), content);
     assert_violates("an append of a fenced producer epoch is committed", || {
         record.on_commit(Index(5), 0, &mut Marks::default());
@@ -501,25 +385,10 @@ fn protocol_faults_reported_by_raft_are_detected() {
     let cases = [
         (
             "a replica reports conflicting committed blocks",
-            Faults {
-                disagreement_count: 1,
-                ..none
-            },
+            Faults { disagreement_count: 1, ..none },
         ),
-        (
-            "a replica reports a malformed message",
-            Faults {
-                malformed_count: 1,
-                ..none
-            },
-        ),
-        (
-            "a replica reports an unknown sender",
-            Faults {
-                unknown_sender_count: 1,
-                ..none
-            },
-        ),
+        ("a replica reports a malformed message", Faults { malformed_count: 1, ..none }),
+        ("a replica reports an unknown sender", Faults { unknown_sender_count: 1, ..none }),
     ];
     for (message, faults) in cases {
         assert_violates(message, || assert_no_faults(&faults));

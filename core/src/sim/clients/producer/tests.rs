@@ -6,10 +6,7 @@ use crate::sim::check::fixtures::{Fixture, LOG, append, assert_violates, block};
 /// A producer whose first append is pending as request 7 and already committed, followed by another
 /// producer's.
 fn in_flight() -> (Fixture, Producer) {
-    let blocks = [
-        block(1, 0, &[append(1, 0, 1)]),
-        block(2, 1, &[append(2, 0, 1)]),
-    ];
+    let blocks = [block(1, 0, &[append(1, 0, 1)]), block(2, 1, &[append(2, 0, 1)])];
     let mut fixture = Fixture::new(&blocks);
     let mut producer = Producer::new(1, LOG, 0);
     let (_, mut context) = fixture.open();
@@ -74,14 +71,8 @@ fn impossible_append_replies_are_detected() {
     assert_eq!(fixture.marks.refused, 1);
     let cases = [
         ("an append acknowledged at 2 is not committed", committed(2)),
-        (
-            "an append with the newest token is fenced",
-            refused(NotCommittedReason::Fenced),
-        ),
-        (
-            "(1, 1) 0 is refused: malformed",
-            refused(NotCommittedReason::Malformed),
-        ),
+        ("an append with the newest token is fenced", refused(NotCommittedReason::Fenced)),
+        ("(1, 1) 0 is refused: malformed", refused(NotCommittedReason::Malformed)),
     ];
     for (message, reply) in cases {
         let (mut fixture, mut producer) = in_flight();

@@ -19,11 +19,7 @@ struct Case {
 
 /// A log of three records, which was trimmed to begin at the second.
 fn log() -> [BytesMut; 3] {
-    [
-        block(1, 0, &[append(1, 0, 1)]),
-        block(2, 1, &[append(1, 1, 2)]),
-        trim(3, 3, 1),
-    ]
+    [block(1, 0, &[append(1, 0, 1)]), block(2, 1, &[append(1, 1, 2)]), trim(3, 3, 1)]
 }
 
 impl Case {
@@ -73,8 +69,7 @@ fn deliver(change: impl FnOnce(&mut Case)) -> Reader {
     let (connection, mut context) = fixture.open();
     case.reader.pending = Some(case.pending);
     let payload = &case.payload;
-    case.reader
-        .on_reply(&reply, payload, false, connection, &mut context);
+    case.reader.on_reply(&reply, payload, false, connection, &mut context);
     case.reader
 }
 
@@ -82,14 +77,8 @@ fn deliver(change: impl FnOnce(&mut Case)) -> Reader {
 fn valid_fetch_replies_are_accepted() {
     assert_eq!(deliver(|_| {}).cursor, 3);
     assert_eq!(deliver(|case| case.empty(FetchOutcome::Ok, 3)).cursor, 3);
-    assert_eq!(
-        deliver(|case| case.empty(FetchOutcome::BeyondEnd, 4)).cursor,
-        0
-    );
-    assert_eq!(
-        deliver(|case| case.empty(FetchOutcome::Trimmed, 0)).cursor,
-        1
-    );
+    assert_eq!(deliver(|case| case.empty(FetchOutcome::BeyondEnd, 4)).cursor, 0);
+    assert_eq!(deliver(|case| case.empty(FetchOutcome::Trimmed, 0)).cursor, 1);
 }
 
 #[test]
@@ -109,13 +98,8 @@ fn wrong_fetch_replies_are_detected() {
         ("a connection's end offset decreases: 3 after 4", |case| {
             case.reader.end_seen = 4;
         }),
-        ("a read returns end 4 beyond the committed end 3", |case| {
-            case.end = 4
-        }),
-        (
-            "a linearizable read returns end 3 after 4 was known",
-            |case| case.pending.known_end = 4,
-        ),
+        ("a read returns end 4 beyond the committed end 3", |case| case.end = 4),
+        ("a linearizable read returns end 3 after 4 was known", |case| case.pending.known_end = 4),
         ("3 is not beyond 3", |case| {
             case.empty(FetchOutcome::BeyondEnd, 3);
         }),
@@ -136,12 +120,9 @@ fn wrong_fetch_replies_are_detected() {
         ("a read of log 1 from 1 fails: unknown_log", |case| {
             case.empty(FetchOutcome::UnknownLog, 1);
         }),
-        (
-            "the first block starts after the requested offset",
-            |case| {
-                case.pending.from = 0;
-            },
-        ),
+        ("the first block starts after the requested offset", |case| {
+            case.pending.from = 0;
+        }),
     ];
     for (message, mutate) in cases {
         assert_violates(message, || {

@@ -17,9 +17,8 @@ impl Cluster<'_> {
         let newer = raft.tail().entries().map(|(index, it)| (index, it.sum));
         let mut entries = Vec::new();
         // A block shows once its journal write has begun.
-        for (index, block) in older
-            .chain(newer)
-            .filter_map(|key| Some((key.0, tap.blocks.get(&key)?)))
+        for (index, block) in
+            older.chain(newer).filter_map(|key| Some((key.0, tap.blocks.get(&key)?)))
         {
             let entry = |record| Entry {
                 record,
@@ -45,11 +44,7 @@ impl Watched for Cluster<'_> {
         };
         let has_timer = !raft.is_leader() && !is_paused;
         Some(NodeView {
-            status: if is_paused {
-                Status::Paused
-            } else {
-                Status::Up
-            },
+            status: if is_paused { Status::Paused } else { Status::Up },
             role: match raft.role() {
                 raft::Role::Follower => Role::Follower,
                 raft::Role::PreCandidate => Role::PreCandidate,
@@ -58,11 +53,7 @@ impl Watched for Cluster<'_> {
             },
             term: Some(self.script_term(raft.term()).0),
             leader: raft.leader().map(|leader| party_of(leader) + 1),
-            timer: process
-                .shard
-                .election_deadline()
-                .filter(|_| has_timer)
-                .map(timer),
+            timer: process.shard.election_deadline().filter(|_| has_timer).map(timer),
             log: self.entries(raft),
         })
     }

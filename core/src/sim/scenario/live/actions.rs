@@ -41,17 +41,13 @@ pub enum Action {
 
 impl Session {
     pub(super) fn perform(&mut self, action: &Action) -> Result<(), String> {
-        let act = |node, action| Command::Act {
-            nodes: vec![node],
-            action,
-        };
+        let act = |node, action| Command::Act { nodes: vec![node], action };
         let pause = NodeAction::Pause(Nanos(3 * self.timeout.0));
         let command = match action {
             Action::Continue => return self.continue_story(),
-            Action::Kill(node) => act(
-                self.node_in(*node, &[Status::Up, Status::Paused])?,
-                NodeAction::Crash,
-            ),
+            Action::Kill(node) => {
+                act(self.node_in(*node, &[Status::Up, Status::Paused])?, NodeAction::Crash)
+            }
             Action::KillLeader => act(self.leader()?, NodeAction::Crash),
             Action::Restart(node) => {
                 act(self.node_in(*node, &[Status::Down])?, NodeAction::Restart)
@@ -81,9 +77,7 @@ impl Session {
     }
 
     fn node(&self, number: usize) -> Result<Party, String> {
-        let node = number
-            .checked_sub(1)
-            .filter(|it| *it < self.raft.nodes.len());
+        let node = number.checked_sub(1).filter(|it| *it < self.raft.nodes.len());
         node.ok_or_else(|| format!("there is no node {number}"))
     }
 
@@ -101,9 +95,7 @@ impl Session {
         let nodes = self.raft.nodes.iter().enumerate();
         let leaders = nodes.filter(|(_, it)| (it.status, it.role) == (Status::Up, Role::Leader));
         let newest = leaders.max_by_key(|(_, it)| it.term);
-        newest
-            .map(|(node, _)| node)
-            .ok_or_else(|| "no running node is leader".to_owned())
+        newest.map(|(node, _)| node).ok_or_else(|| "no running node is leader".to_owned())
     }
 
     fn partition(&self, numbers: &[usize]) -> Result<Command, String> {
@@ -114,10 +106,7 @@ impl Session {
             return Err("a partition needs nodes on both sides".to_owned());
         }
         let backend = &self.raft.runner.backend;
-        if from
-            .iter()
-            .all(|a| to.iter().all(|b| backend.is_cut(*a, *b)))
-        {
+        if from.iter().all(|a| to.iter().all(|b| backend.is_cut(*a, *b))) {
             return Err("these nodes are already cut off".to_owned());
         }
         Ok(Command::Cut {
@@ -136,30 +125,18 @@ impl Session {
         }
         // Each outage outlasts the election timeout.
         let period = Nanos(4 * self.timeout.0);
-        Ok(Command::Flap {
-            ends: ends.map(Place::Node),
-            period,
-            span: Nanos(5 * period.0),
-        })
+        Ok(Command::Flap { ends: ends.map(Place::Node), period, span: Nanos(5 * period.0) })
     }
 
     fn append(&mut self, home: Option<Party>) -> Result<Command, String> {
         if self.append_count == APPEND_COUNT_MAX {
-            return Err(format!(
-                "a simulation takes up to {APPEND_COUNT_MAX} appends; reset it"
-            ));
+            return Err(format!("a simulation takes up to {APPEND_COUNT_MAX} appends; reset it"));
         }
         let name = home.map_or("app".to_owned(), |node| format!("app-{}", node + 1));
         if !self.raft.runner.client_names().contains(&name) {
-            self.play(&Command::Client {
-                name: name.clone(),
-                home,
-            })?;
+            self.play(&Command::Client { name: name.clone(), home })?;
         }
         self.append_count += 1;
-        Ok(Command::Append {
-            client: name,
-            texts: vec![format!("r{}", self.append_count)],
-        })
+        Ok(Command::Append { client: name, texts: vec![format!("r{}", self.append_count)] })
     }
 }

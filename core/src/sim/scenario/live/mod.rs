@@ -88,15 +88,8 @@ impl Session {
     pub fn of_scenario(scenario: &Scenario) -> Result<Self, String> {
         let lines = script::read(scenario.script).map_err(|it| it.to_string())?;
         let plan = super::plan(&lines).map_err(|it| it.to_string())?;
-        let is_flap = |line: &Line<'_>| {
-            matches!(
-                line,
-                Line::Command {
-                    command: Command::Flap { .. },
-                    ..
-                }
-            )
-        };
+        let is_flap =
+            |line: &Line<'_>| matches!(line, Line::Command { command: Command::Flap { .. }, .. });
         let mut session = Self::start(plan, lines.iter().any(is_flap));
         let bullies = scenario.foil.map(|_| Bullies::new(plan.node_count));
         session.bully = bullies.map(|it| Watcher::new(Box::new(it)));
@@ -197,18 +190,13 @@ impl Session {
         let before = now.since(Nanos(2 * self.latency.0));
         self.clusters().for_each(|it| it.drop_messages(before));
         caught(|| call(self)).unwrap_or_else(|violation| {
-            let cause = format!(
-                "an invariant failed, which is a bug: {}",
-                violation.invariant
-            );
+            let cause = format!("an invariant failed, which is a bug: {}", violation.invariant);
             Err(self.violation.insert(cause).clone())
         })
     }
 
     fn clusters(&mut self) -> impl Iterator<Item = &mut Watcher> {
-        std::iter::once(&mut self.raft)
-            .chain(&mut self.without_pre_vote)
-            .chain(&mut self.bully)
+        std::iter::once(&mut self.raft).chain(&mut self.without_pre_vote).chain(&mut self.bully)
     }
 
     fn play(&mut self, command: &Command) -> Result<(), String> {
@@ -217,11 +205,7 @@ impl Session {
             command,
             Command::Cut { .. } | Command::Heal | Command::Flap { .. } | Command::Act { .. }
         );
-        self.expect_events(if is_fault {
-            Nanos(3 * self.timeout.0 / 2)
-        } else {
-            self.round()
-        });
+        self.expect_events(if is_fault { Nanos(3 * self.timeout.0 / 2) } else { self.round() });
         Ok(())
     }
 
@@ -241,8 +225,7 @@ impl Session {
             let slice = self.latency.0 / SLICES_PER_LATENCY;
             let boundary = Nanos((self.raft.elapsed().0 / slice + 1) * slice);
             let novel_count = self.raft.novel_count;
-            self.clusters()
-                .for_each(|it| it.run_until(boundary.min(end)));
+            self.clusters().for_each(|it| it.run_until(boundary.min(end)));
             if self.raft.novel_count > novel_count {
                 self.expect_events(self.round());
             }

@@ -44,10 +44,7 @@ impl Story {
     /// Returns false after the last chapter.
     pub(super) fn begin_next_chapter(&mut self) -> bool {
         self.chapters.pop_front();
-        self.view = StoryView {
-            chapter: self.view.chapter + 1,
-            ..StoryView::default()
-        };
+        self.view = StoryView { chapter: self.view.chapter + 1, ..StoryView::default() };
         !self.chapters.is_empty()
     }
 }
@@ -67,15 +64,10 @@ impl Session {
                     self.clusters().for_each(|it| it.end_chapter());
                 }
                 Some(Command::Run(span)) => {
-                    story.wait = Some(Wait::Run {
-                        span,
-                        until: now.after(span),
-                    })
+                    story.wait = Some(Wait::Run { span, until: now.after(span) })
                 }
                 Some(Command::Settle) => {
-                    story.wait = Some(Wait::Settle {
-                        deadline: now.after(SETTLE_SPAN),
-                    })
+                    story.wait = Some(Wait::Settle { deadline: now.after(SETTLE_SPAN) })
                 }
                 // These only add to a transcript.
                 Some(Command::Logs | Command::Leaders) => {}

@@ -8,12 +8,8 @@ fn chapters(name: &str, span: Nanos) -> Vec<View> {
     while let Some(story) = &session.story {
         if story.view.is_waiting {
             let view = session.view();
-            let events = Vec::from_iter(
-                view.raft
-                    .events
-                    .iter()
-                    .map(|it| (it.at_us / 1000, &it.text)),
-            );
+            let events =
+                Vec::from_iter(view.raft.events.iter().map(|it| (it.at_us / 1000, &it.text)));
             assert!(
                 story.view.checks.iter().all(|it| it.1),
                 "{name}: {:?}\n{events:#?}",
@@ -57,20 +53,11 @@ fn a_partition_gives_the_bullies_two_leaders_and_raft_one() {
     let split = &views[2];
     assert_eq!(leaders(split.bully.as_ref().unwrap()), [1, 3]);
     assert!(matches!(leaders(&split.raft)[..], [3..=5]));
-    let sides = Vec::from_iter(
-        split
-            .raft
-            .sides
-            .iter()
-            .map(|it| (&it.nodes[..], it.has_quorum)),
-    );
+    let sides = Vec::from_iter(split.raft.sides.iter().map(|it| (&it.nodes[..], it.has_quorum)));
     assert_eq!(sides, [(&[1, 2][..], false), (&[3, 4, 5][..], true)]);
     let last = views.last().unwrap();
     assert_eq!(records(last.bully.as_ref().unwrap(), Outcome::Lost), ["d"]);
-    assert_eq!(
-        records(last.bully.as_ref().unwrap(), Outcome::Duplicated),
-        ["b"]
-    );
+    assert_eq!(records(last.bully.as_ref().unwrap(), Outcome::Duplicated), ["b"]);
     assert_eq!(records(&last.raft, Outcome::Committed), ["a", "b", "d"]);
     assert!(has_event(&last.raft, "discards uncommitted b"));
 }
@@ -81,33 +68,21 @@ fn a_story_does_not_depend_on_the_playback_speed() {
         let last = chapters("incident-105", span).pop().unwrap();
         Vec::from_iter(last.raft.events.into_iter().map(|it| it.text))
     };
-    assert_eq!(
-        events(Nanos::from_micros(1_300)),
-        events(Nanos::from_millis(1_000))
-    );
+    assert_eq!(events(Nanos::from_micros(1_300)), events(Nanos::from_millis(1_000)));
 }
 
 #[test]
 fn only_the_bullies_lose_the_west_coast_writes() {
     let last = chapters("two-coasts", FRAME).pop().unwrap();
-    assert_eq!(
-        records(last.bully.as_ref().unwrap(), Outcome::Lost),
-        ["w1", "w2"]
-    );
-    assert_eq!(
-        records(&last.raft, Outcome::Committed),
-        ["a", "b", "e1", "w1", "w2"]
-    );
+    assert_eq!(records(last.bully.as_ref().unwrap(), Outcome::Lost), ["w1", "w2"]);
+    assert_eq!(records(&last.raft, Outcome::Committed), ["a", "b", "e1", "w1", "w2"]);
 }
 
 #[test]
 fn the_term_fences_the_zombie_leader_and_the_token_its_client() {
     let views = chapters("zombie-leader", FRAME);
     let zombie = &views[1].raft.nodes[0];
-    assert_eq!(
-        (zombie.status, zombie.role, zombie.term),
-        (Status::Paused, Role::Leader, Some(1))
-    );
+    assert_eq!((zombie.status, zombie.role, zombie.term), (Status::Paused, Role::Leader, Some(1)));
     assert!(has_event(&views[2].raft, "term 1 is fenced by term 2"));
     assert_eq!(records(&views[2].raft, Outcome::Unknown), ["z1", "z2"]);
     let leases = Vec::from_iter(views.iter().map(|it| it.raft.lease.clone().unwrap()));
@@ -133,21 +108,13 @@ fn a_flapping_link_causes_an_election_only_without_pre_vote() {
     let last = chapters("flapping-link", FRAME).pop().unwrap();
     let without = last.without_pre_vote.as_ref().unwrap();
     assert!(has_event(without, "Node 1 steps down"));
-    assert!(
-        without
-            .events
-            .iter()
-            .all(|it| !it.text.contains("pre-vote"))
-    );
+    assert!(without.events.iter().all(|it| !it.text.contains("pre-vote")));
     assert!(without.nodes.iter().all(|it| it.term > Some(5)));
     assert!(records(without, Outcome::Refused).contains(&"d"));
     assert!(records(without, Outcome::Lost).is_empty());
     assert!(has_event(&last.raft, "Node 2's pre-vote is refused"));
     assert!(last.raft.nodes.iter().all(|it| it.term == Some(1)));
-    assert!(has_event(
-        last.bully.as_ref().unwrap(),
-        "Node 2 becomes leader"
-    ));
+    assert!(has_event(last.bully.as_ref().unwrap(), "Node 2 becomes leader"));
 }
 
 #[test]
@@ -172,9 +139,7 @@ fn random_actions_lose_nothing_and_the_cluster_recovers() {
                 _ => Action::Append,
             };
             let _ = session.act(&action);
-            session
-                .advance(Nanos::from_millis(rng.below(3).pow(7)))
-                .unwrap();
+            session.advance(Nanos::from_millis(rng.below(3).pow(7))).unwrap();
         }
         session.act(&Action::Heal).unwrap();
         for node in 1..=count {
@@ -184,15 +149,8 @@ fn random_actions_lose_nothing_and_the_cluster_recovers() {
         (0..5).for_each(|_| session.advance(ADVANCE_MAX).unwrap());
         let raft = session.view().raft;
         assert_eq!(leaders(&raft).len(), 1, "seed {seed}");
-        assert!(
-            raft.nodes.iter().all(|it| it.log == raft.nodes[0].log),
-            "seed {seed}"
-        );
-        assert_eq!(
-            raft.appends.last().unwrap().outcome,
-            Outcome::Committed,
-            "seed {seed}"
-        );
+        assert!(raft.nodes.iter().all(|it| it.log == raft.nodes[0].log), "seed {seed}");
+        assert_eq!(raft.appends.last().unwrap().outcome, Outcome::Committed, "seed {seed}");
         assert!(records(&raft, Outcome::Lost).is_empty(), "seed {seed}");
     }
 }

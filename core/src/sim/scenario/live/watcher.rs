@@ -139,16 +139,12 @@ impl Watcher {
         for observation in self.runner.take_observations() {
             let names = self.runner.client_names();
             match observation {
-                Observation::Completed {
-                    client,
-                    operation,
-                    answer,
-                } => self.on_answer(client, &operation, &answer),
+                Observation::Completed { client, operation, answer } => {
+                    self.on_answer(client, &operation, &answer)
+                }
                 Observation::LeaseGranted { client, token } => {
-                    let text = format!(
-                        "Client {} gets the lease, with token {token}",
-                        names[client]
-                    );
+                    let text =
+                        format!("Client {} gets the lease, with token {token}", names[client]);
                     self.report("lease", text);
                 }
                 Observation::LeaseExpired { client } => {
@@ -173,16 +169,7 @@ impl Watcher {
         self.nodes[node] = new;
     }
 
-    fn on_sent(
-        &mut self,
-        Sent {
-            at,
-            from,
-            to,
-            content,
-            is_blocked,
-        }: Sent,
-    ) {
+    fn on_sent(&mut self, Sent { at, from, to, content, is_blocked }: Sent) {
         let leads = |node: Party| self.nodes[node].role == Role::Leader;
         let vote = |is_pre| if is_pre { "pre_vote" } else { "vote" };
         let (kind, term, reply) = match content {
@@ -264,34 +251,25 @@ impl Watcher {
     fn checked(&self, append: &Append) -> Append {
         let copies = |node: &NodeView| {
             let entries = node.log.iter();
-            entries
-                .filter(|it| it.record.as_ref() == Some(&append.record))
-                .count()
+            entries.filter(|it| it.record.as_ref() == Some(&append.record)).count()
         };
         let outcome = match self.nodes.iter().map(copies).max() {
             Some(0) if append.outcome == Outcome::Committed => Outcome::Lost,
             Some(2..) => Outcome::Duplicated,
             _ => append.outcome,
         };
-        Append {
-            outcome,
-            ..append.clone()
-        }
+        Append { outcome, ..append.clone() }
     }
 
     fn sides(&self) -> Vec<Side> {
         let count = self.nodes.len();
-        let mut left: Vec<Party> = (0..count)
-            .filter(|it| self.nodes[*it].status == Status::Up)
-            .collect();
+        let mut left: Vec<Party> =
+            (0..count).filter(|it| self.nodes[*it].status == Status::Up).collect();
         let reaches = |a: Party, b: Party| !self.runner.backend.is_cut(a, b);
         let mut sides = Vec::new();
         while !left.is_empty() {
             let mut side = vec![left.remove(0)];
-            while let Some(at) = left
-                .iter()
-                .position(|a| side.iter().any(|b| reaches(*a, *b)))
-            {
+            while let Some(at) = left.iter().position(|a| side.iter().any(|b| reaches(*a, *b))) {
                 side.push(left.remove(at));
             }
             side.sort_unstable();
@@ -308,10 +286,7 @@ impl Watcher {
         let count = self.nodes.len();
         let links = |selects: &dyn Fn(Party, Party) -> bool| {
             let pairs = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
-            pairs
-                .filter(|(a, b)| selects(*a, *b))
-                .map(|(a, b)| [a + 1, b + 1])
-                .collect()
+            pairs.filter(|(a, b)| selects(*a, *b)).map(|(a, b)| [a + 1, b + 1]).collect()
         };
         // All logs lose the same prefix, so that their entries line up.
         let longest = self.nodes.iter().map(|node| node.log.len()).max();
@@ -326,11 +301,7 @@ impl Watcher {
             cut: links(&|a, b| self.runner.backend.is_cut(a, b)),
             flapping: links(&|a, b| self.runner.is_flapping([a, b])),
             sides: self.sides(),
-            lease: self
-                .runner
-                .election
-                .holder()
-                .map(|it| (it.holder.clone(), it.token)),
+            lease: self.runner.election.holder().map(|it| (it.holder.clone(), it.token)),
             messages: self.messages.iter().cloned().collect(),
             appends: appends.iter().map(|it| self.checked(it)).collect(),
             events: self.events.iter().cloned().collect(),

@@ -34,10 +34,7 @@ fn time(span: Nanos) -> String {
 pub(super) fn command(command: &Command) -> Option<Line> {
     let fault = match command {
         Command::Append { client, texts } => {
-            return Some((
-                "client",
-                format!("Client {client} appends {}", texts.join(", ")),
-            ));
+            return Some(("client", format!("Client {client} appends {}", texts.join(", "))));
         }
         Command::Retry { client, text } => {
             return Some(("client", format!("Client {client} retries {text}")));
@@ -46,11 +43,9 @@ pub(super) fn command(command: &Command) -> Option<Line> {
             return Some(("lease", format!("Client {client} asks for the lease")));
         }
         Command::Stall { client } => format!("Client {client} stops renewing its lease"),
-        Command::Cut { from, to, .. } => format!(
-            "Partition between {} and {}",
-            nodes_among(from),
-            nodes_among(to)
-        ),
+        Command::Cut { from, to, .. } => {
+            format!("Partition between {} and {}", nodes_among(from), nodes_among(to))
+        }
         Command::Heal => "The network heals".to_owned(),
         Command::Flap { ends, period, .. } => {
             format!(
@@ -59,10 +54,7 @@ pub(super) fn command(command: &Command) -> Option<Line> {
                 time(*period)
             )
         }
-        Command::Act {
-            nodes: which,
-            action,
-        } => match action {
+        Command::Act { nodes: which, action } => match action {
             NodeAction::Crash => format!("Killed {}", nodes(which)),
             NodeAction::Restart => format!("Restarted {}", nodes(which)),
             NodeAction::Pause(span) => format!("Paused {} for {}", nodes(which), time(*span)),
@@ -80,17 +72,14 @@ pub(super) fn changes(node: usize, old: &NodeView, new: &NodeView) -> Vec<Line> 
     if (old.status, new.status) == (Status::Paused, Status::Up) {
         add("fault", "resumes".to_owned());
     }
-    let term = new
-        .term
-        .map_or(String::new(), |term| format!(" in term {term}"));
+    let term = new.term.map_or(String::new(), |term| format!(" in term {term}"));
     match new.role {
         _ if old.status == Status::Down || (old.role, old.term) == (new.role, new.term) => {}
         Role::Leader => add("leader", format!("becomes leader{term}")),
         Role::Candidate => add("election", format!("asks for votes{term}")),
-        Role::PreCandidate => add(
-            "election",
-            "has lost its leader and starts a pre-vote".to_owned(),
-        ),
+        Role::PreCandidate => {
+            add("election", "has lost its leader and starts a pre-vote".to_owned())
+        }
         Role::Follower if old.role != Role::Leader => {}
         Role::Follower if old.term < new.term => add(
             "leader",
@@ -100,30 +89,19 @@ pub(super) fn changes(node: usize, old: &NodeView, new: &NodeView) -> Vec<Line> 
                 new.term.unwrap_or(0)
             ),
         ),
-        Role::Follower if new.term.is_some() => add(
-            "leader",
-            "cannot reach a majority and steps down".to_owned(),
-        ),
+        Role::Follower if new.term.is_some() => {
+            add("leader", "cannot reach a majority and steps down".to_owned())
+        }
         Role::Follower => add("leader", "yields to a node of higher rank".to_owned()),
     }
     let common = old.log.iter().zip(&new.log);
     let common = common.take_while(|(old, new)| (&old.record, old.term) == (&new.record, new.term));
     let dropped = &old.log[common.count()..];
-    let records: Vec<&str> = dropped
-        .iter()
-        .filter_map(|it| it.record.as_deref())
-        .collect();
+    let records: Vec<&str> = dropped.iter().filter_map(|it| it.record.as_deref()).collect();
     if !records.is_empty() {
         let is_committed = dropped.iter().any(|it| it.is_committed);
-        let kind = if is_committed {
-            "acknowledged"
-        } else {
-            "uncommitted"
-        };
-        add(
-            "election",
-            format!("discards {kind} {}", records.join(", ")),
-        );
+        let kind = if is_committed { "acknowledged" } else { "uncommitted" };
+        add("election", format!("discards {kind} {}", records.join(", ")));
     }
     lines
 }
@@ -134,10 +112,7 @@ pub(super) fn answer(client: &str, operation: &Operation, answer: &Answer) -> St
             format!("Client {client}: {text} is committed at offset {offset}")
         }
         (Operation::Append(text), Answer::NotCommitted { reason, .. }) => {
-            format!(
-                "Client {client}: {text} is refused ({})",
-                reason.word().replace('_', " ")
-            )
+            format!("Client {client}: {text} is refused ({})", reason.word().replace('_', " "))
         }
         (Operation::Append(text), Answer::Fenced) => {
             format!("Client {client}: {text} is fenced, because the log has a higher token")
@@ -157,14 +132,11 @@ pub(super) fn expectation(expectation: &Expectation) -> String {
         Expectation::OneLeader => "All nodes follow one leader".to_owned(),
         Expectation::NoNewLeader => "No new leader".to_owned(),
         Expectation::TermsUpTo(term) => format!("No term above {term}"),
-        Expectation::Log {
-            nodes: which,
-            records,
-        } => format!("The log on {} is {}", nodes(which), records.join(" ")),
-        Expectation::Reply {
-            client,
-            text,
-            answer,
-        } => format!("Client {client} is told that {text} is {answer}"),
+        Expectation::Log { nodes: which, records } => {
+            format!("The log on {} is {}", nodes(which), records.join(" "))
+        }
+        Expectation::Reply { client, text, answer } => {
+            format!("Client {client} is told that {text} is {answer}")
+        }
     }
 }

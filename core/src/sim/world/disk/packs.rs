@@ -18,8 +18,7 @@ impl Disk {
         self.pack_index = PackIndex::new(WASTE_SIZE_MAX);
         for (number, file) in &self.packs {
             let start = &file.content.0[..DATA_AT.min(file.size())];
-            self.pack_index
-                .add_found(*number, file.size() as u64, start);
+            self.pack_index.add_found(*number, file.size() as u64, start);
         }
         if let Some(newest) = self.pack_index.newest() {
             self.file_mut(Target::Pack(newest)).sync();
@@ -58,9 +57,7 @@ impl Disk {
     pub(crate) fn pack_reader(&self) -> impl Fn(u64, u64, &mut [u8]) -> Result<(), Infallible> {
         |number, at, target| {
             let pack = self.packs.get(&number);
-            let rest = pack
-                .and_then(|pack| pack.content.0.get(at as usize..))
-                .unwrap_or_default();
+            let rest = pack.and_then(|pack| pack.content.0.get(at as usize..)).unwrap_or_default();
             let size = rest.len().min(target.len());
             target[..size].copy_from_slice(&rest[..size]);
             Ok(())
@@ -78,9 +75,7 @@ impl Disk {
     /// The packs that have data, and their sizes.
     pub(crate) fn packs(&self) -> Vec<(Target, usize)> {
         let packs = self.packs.iter().filter(|(_, file)| file.size() > DATA_AT);
-        packs
-            .map(|(number, file)| (Target::Pack(*number), file.size()))
-            .collect()
+        packs.map(|(number, file)| (Target::Pack(*number), file.size())).collect()
     }
 
     /// A segment write or replacement is acknowledged.

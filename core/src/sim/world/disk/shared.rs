@@ -48,9 +48,7 @@ impl Disk {
         let Some(files) = self.shared_files.as_ref() else {
             return bytes;
         };
-        let spans = files
-            .cached(segment)
-            .map_or_else(|| files.load(self, segment), Ok);
+        let spans = files.cached(segment).map_or_else(|| files.load(self, segment), Ok);
         let spans = spans.expect("reads succeed");
         if spans.is_empty() {
             return bytes;
@@ -62,10 +60,8 @@ impl Disk {
 
     /// Makes a journal file a shared file. Returns whether its spans are durable.
     pub(crate) fn share(&mut self, share: &Share) -> bool {
-        let is_shared = self
-            .shared_files()
-            .add(self, share.ring_position, &share.spans)
-            == Ok(true);
+        let is_shared =
+            self.shared_files().add(self, share.ring_position, &share.spans) == Ok(true);
         let journal = self.journal[share.ring_position as usize].content.share();
         for span in &share.spans {
             let (segment, Range { start, end }) = (span.segment, span.range());
@@ -85,8 +81,7 @@ impl Disk {
                 }
             }
         }
-        self.span_counts
-            .extend(is_shared.then_some(share.spans.len()));
+        self.span_counts.extend(is_shared.then_some(share.spans.len()));
         is_shared
     }
 
@@ -120,16 +115,11 @@ impl Disk {
         if let Some(count) = &mut self.limit.change_count {
             *count = count.checked_sub(1).ok_or(Refused)?;
         }
-        (!needs_space || !self.limit.is_full)
-            .then_some(())
-            .ok_or(Refused)
+        (!needs_space || !self.limit.is_full).then_some(()).ok_or(Refused)
     }
 
     fn insert(&mut self, name: Name, content: Content) {
-        let mut file = File {
-            content,
-            ..File::default()
-        };
+        let mut file = File { content, ..File::default() };
         file.sync();
         self.shared.insert(name, file);
     }

@@ -116,8 +116,7 @@ impl Reader {
             };
             let request = request(from, cluster.below(5) as u64, mode);
             self.token += 1;
-            self.remote
-                .fetch(cluster.now, group, self.token, request, isolation);
+            self.remote.fetch(cluster.now, group, self.token, request, isolation);
         }
     }
 
@@ -128,9 +127,7 @@ impl Reader {
             return;
         }
         let stability = fetched.take_stability(Isolation::Committed);
-        let stable_end = stability
-            .as_ref()
-            .map_or(fetched.end_offset.0, |it| it.stable_end);
+        let stable_end = stability.as_ref().map_or(fetched.end_offset.0, |it| it.stable_end);
         for &(transaction, log, offset) in &history.records {
             let is_open = log == self.log && history.outcomes[transaction].is_none();
             let is_stable = offset.is_some_and(|it| it < stable_end);
@@ -186,9 +183,7 @@ impl World {
     fn start_transaction(&mut self, id: u64) {
         let (history, producer) = (&mut self.history, &mut self.producers[id as usize]);
         producer.transaction = history.outcomes.len();
-        history
-            .outcomes
-            .push((id == PLAIN_PRODUCER).then_some(true));
+        history.outcomes.push((id == PLAIN_PRODUCER).then_some(true));
         for log in 0..2 {
             for _ in 0..self.cluster.below(4) {
                 let record = history.records.len() as u64;
@@ -275,9 +270,7 @@ impl World {
             0..2 => {
                 cluster.restart(node);
                 let readers = self.readers.iter_mut().map(|it| &mut it.remote);
-                readers
-                    .chain(&mut self.remotes)
-                    .for_each(|it| it.disconnect(cluster.now));
+                readers.chain(&mut self.remotes).for_each(|it| it.disconnect(cluster.now));
             }
             2 => cluster.retarget(group, &Vec::from_iter((0..4).filter(|it| *it != node))),
             3 => cluster.control_only = Some(node),
@@ -324,9 +317,7 @@ impl World {
 
     /// The readers must reach the logs' ends, and deliver all committed records from `starts` on.
     fn assert_read(&mut self, starts: [u64; 2], ends: [u64; 2]) {
-        self.until("the readers", |it| {
-            it.readers.each_ref().map(|it| it.from) == ends
-        });
+        self.until("the readers", |it| it.readers.each_ref().map(|it| it.from) == ends);
         for reader in &self.readers {
             let records = (0..).zip(&self.history.records);
             let expected = records.filter(|(_, (transaction, log, offset))| {
@@ -350,13 +341,8 @@ fn readers_see_every_committed_transaction_whole_and_once_and_nothing_else() {
             world.turn();
         }
         world.cluster.control_only = None;
-        world.until("the producers", |it| {
-            it.producers.iter().all(|it| it.tasks.is_empty())
-        });
-        world
-            .remotes
-            .iter_mut()
-            .for_each(|it| it.deliver_late(&mut world.cluster));
+        world.until("the producers", |it| it.producers.iter().all(|it| it.tasks.is_empty()));
+        world.remotes.iter_mut().for_each(|it| it.deliver_late(&mut world.cluster));
         world.cluster.settle();
         (0..200).for_each(|_| world.turn());
         let replies = world.groups.map(|group| {
@@ -364,10 +350,7 @@ fn readers_see_every_committed_transaction_whole_and_once_and_nothing_else() {
             world.cluster.send_fetch(leader, group, u64::MAX, 0);
             world.cluster.fetch_reply().0
         });
-        let (starts, ends) = (
-            replies.map(|it| it.first_offset),
-            replies.map(|it| it.end_offset),
-        );
+        let (starts, ends) = (replies.map(|it| it.first_offset), replies.map(|it| it.end_offset));
         world.assert_read([0; 2], ends);
         world.readers = [0, 1].map(|log| Reader::new(log, starts[log]));
         world.assert_read(starts, ends);
@@ -375,8 +358,5 @@ fn readers_see_every_committed_transaction_whole_and_once_and_nothing_else() {
             *outcomes.entry(outcome).or_default() += 1;
         }
     }
-    assert!(
-        outcomes.len() == 2 && outcomes.values().all(|it| *it > 20),
-        "{outcomes:?}"
-    );
+    assert!(outcomes.len() == 2 && outcomes.values().all(|it| *it > 20), "{outcomes:?}");
 }

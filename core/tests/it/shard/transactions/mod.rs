@@ -30,11 +30,7 @@ fn upgraded(node_count: usize, seed: u64) -> Cluster {
 fn options(operation: Operation, (producer, epoch): (u64, u32), sequence: u64) -> Options {
     let mut options = Options::default();
     options.conditions.operation = operation;
-    options.sequencing = Sequencing {
-        producer,
-        epoch,
-        sequence,
-    };
+    options.sequencing = Sequencing { producer, epoch, sequence };
     options
 }
 
@@ -93,13 +89,7 @@ impl Log {
     fn stability(&mut self) -> Stability {
         let mut remote = Remote::new(1, LONG);
         let request = request(u64::MAX, 0, ReadMode::Linearizable);
-        remote.fetch(
-            self.cluster.now,
-            self.group,
-            0,
-            request,
-            Isolation::Committed,
-        );
+        remote.fetch(self.cluster.now, self.group, 0, request, Isolation::Committed);
         let mut fetched = self.fetched(&mut remote);
         fetched.take_stability(Isolation::Committed).unwrap()
     }
@@ -120,10 +110,8 @@ fn steps_and_appends_are_refused_with_their_cause() {
     assert_eq!(refused, Err(AppendError::NotUpgraded));
 
     let mut log = Log::new(upgraded(3, 1), &[0, 1, 2]);
-    let (none, stale) = (
-        Err(AppendError::NoTransaction),
-        Err(AppendError::StaleTicket { token: 5 }),
-    );
+    let (none, stale) =
+        (Err(AppendError::NoTransaction), Err(AppendError::StaleTicket { token: 5 }));
     let other_epoch = Err(AppendError::StaleEpoch { newest: 1 });
     let script = [
         (append((7, 1), 0, 0, true), none),
@@ -172,16 +160,8 @@ fn the_most_open_transactions_survive_a_trim_and_new_replicas() {
     log.cluster.retarget(log.group, &[2, 3]);
     log.cluster.settle();
     (2..4).for_each(|node| log.cluster.restart(node));
-    let open = (1..=count).map(|producer| OpenTransaction {
-        producer,
-        epoch: 0,
-        first_offset: 1,
-    });
-    let expected = Stability {
-        stable_end: 1,
-        last_abort: Some(0),
-        open: open.collect(),
-    };
+    let open = (1..=count).map(|producer| OpenTransaction { producer, epoch: 0, first_offset: 1 });
+    let expected = Stability { stable_end: 1, last_abort: Some(0), open: open.collect() };
     assert_eq!(log.stability(), expected);
     let stale = log.call(step(Commit, (1, 0), (2, 1)));
     assert_eq!(stale, Err(AppendError::StaleTicket { token: 2 }));

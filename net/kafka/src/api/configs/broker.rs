@@ -17,10 +17,8 @@ use crate::wire::request::Edit;
 use crate::wire::{Code, Error};
 
 const SOURCE_BROKER: i8 = 2;
-const RATES: [&str; 2] = [
-    "follower.replication.throttled.rate",
-    "leader.replication.throttled.rate",
-];
+const RATES: [&str; 2] =
+    ["follower.replication.throttled.rate", "leader.replication.throttled.rate"];
 /// Kafka's tool resets it together with the others.
 const DIRECTORY_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 const INT: Kind = Kind::Int(0, 0);
@@ -32,27 +30,15 @@ const TOPIC_DEFAULTS: &[(&str, &str)] = &[
     ("compression.type", "compression.type"),
     ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
     ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
-    (
-        "message.timestamp.after.max.ms",
-        "log.message.timestamp.after.max.ms",
-    ),
-    (
-        "message.timestamp.before.max.ms",
-        "log.message.timestamp.before.max.ms",
-    ),
+    ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms"),
+    ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
     ("message.timestamp.type", "log.message.timestamp.type"),
-    (
-        "min.cleanable.dirty.ratio",
-        "log.cleaner.min.cleanable.ratio",
-    ),
+    ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
     ("min.insync.replicas", "min.insync.replicas"),
     ("retention.bytes", "log.retention.bytes"),
     ("retention.ms", "log.retention.ms"),
-    (
-        "unclean.leader.election.enable",
-        "unclean.leader.election.enable",
-    ),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
 ];
 
 pub(super) fn unchangeable() -> Error {
@@ -89,9 +75,7 @@ fn rate_of(edits: &[Edit]) -> Result<Option<Option<u64>>, Error> {
 fn check_own_id(cluster: &Cluster, name: &str) -> Result<String, Error> {
     let id = broker_id(cluster.node()).0.to_string();
     let cause = format!("this is broker {id}; send the request to broker {name:.100}");
-    (name == id)
-        .then_some(id)
-        .ok_or(Error::new(Code::InvalidRequest, cause))
+    (name == id).then_some(id).ok_or(Error::new(Code::InvalidRequest, cause))
 }
 
 pub(super) fn broker_entries(
@@ -107,9 +91,7 @@ pub(super) fn broker_entries(
     let retention = it.offset_retention;
     let retention = retention.map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));
     let replicas = cluster.planner().default_replicas();
-    let groups = cluster
-        .viewed_log(OFFSETS_TOPIC)
-        .and_then(|it| topology.logs.get(&it));
+    let groups = cluster.viewed_log(OFFSETS_TOPIC).and_then(|it| topology.logs.get(&it));
     let group_replicas = groups.map_or(replicas, |it| it.voters.len()).to_string();
     #[rustfmt::skip]
         let own = [
@@ -140,11 +122,7 @@ pub(super) fn broker_entries(
     let (unset, in_sync_min) = (Settings::new(), settings::in_sync_min(replicas, false));
     let defaults =
         settings::with_defaults(&unset, in_sync_min).filter_map(|(name, value, kind)| {
-            Some((
-                TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1,
-                value,
-                kind,
-            ))
+            Some((TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1, value, kind))
         });
     let fixed = own.into_iter().chain(defaults);
     let fixed = fixed.map(|(name, value, kind)| entry(name, &value, kind).with_read_only(true));
@@ -164,15 +142,9 @@ pub(super) async fn throttle(
     check_own_id(cluster, name)?;
     match rate_of(edits)?.filter(|it| *it != cluster.topology().move_rate_limit) {
         Some(rate) if cluster.topology().level >= Level::V4 => {
-            cluster
-                .change(user, &Change::ThrottleMoves(rate), is_dry_run)
-                .await
+            cluster.change(user, &Change::ThrottleMoves(rate), is_dry_run).await
         }
-        Some(rate) => {
-            cluster
-                .change(user, &Change::LimitMoveRate(rate), is_dry_run)
-                .await
-        }
+        Some(rate) => cluster.change(user, &Change::LimitMoveRate(rate), is_dry_run).await,
         None => Ok(()),
     }
 }

@@ -38,9 +38,7 @@ pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool)
     let entries = settings::with_defaults(set, in_sync_min).map(|(name, value, kind)| {
         match set.contains_key(name) {
             true => {
-                let warning = warning
-                    .as_deref()
-                    .filter(|_| name == settings::MIN_INSYNC_REPLICAS);
+                let warning = warning.as_deref().filter(|_| name == settings::MIN_INSYNC_REPLICAS);
                 let entry = entry(name, &value, kind).with_config_source(SOURCE_TOPIC);
                 entry.with_documentation(warning.map(text))
             }
@@ -62,12 +60,7 @@ pub(crate) async fn describe_configs(
     let mut seen = BTreeSet::new();
     resources.retain(|it| seen.insert((it.kind, it.name.clone())));
     let mut response = DescribeConfigsResponse::default();
-    for Resource {
-        kind,
-        name,
-        settings: wanted,
-    } in resources
-    {
+    for Resource { kind, name, settings: wanted } in resources {
         let found = entries(cluster, options, user, kind, &name).await;
         let mut result = DescribeConfigsResult::default();
         (result.error_code, result.error_message) = status(&found);
@@ -77,17 +70,9 @@ pub(crate) async fn describe_configs(
             .retain(|it| wanted.is_empty() || wanted.iter().any(|key| key == it.name.as_str()));
         for it in result.configs.iter_mut().filter(|_| wants_synonyms) {
             let synonym = DescribeConfigsSynonym::default().with_name(it.name.clone());
-            it.synonyms = vec![
-                synonym
-                    .with_value(it.value.clone())
-                    .with_source(it.config_source),
-            ];
+            it.synonyms = vec![synonym.with_value(it.value.clone()).with_source(it.config_source)];
         }
-        response.results.push(
-            result
-                .with_resource_type(kind)
-                .with_resource_name(text(&name)),
-        );
+        response.results.push(result.with_resource_type(kind).with_resource_name(text(&name)));
     }
     response
 }
@@ -107,28 +92,18 @@ async fn entries(
             if let Some(group) = cluster.viewed_log(name)
                 && user.on_view(Operation::DescribeConfigs)
             {
-                let replicas = cluster
-                    .log_of_group(group)
-                    .await
-                    .map_or(1, |it| it.voters.len());
+                let replicas = cluster.log_of_group(group).await.map_or(1, |it| it.voters.len());
                 let set = [(settings::CLEANUP_POLICY.into(), "compact".into())].into();
                 return Ok(topic_entries(&set, replicas, false));
             }
             user.check_topic(Operation::DescribeConfigs, name)?;
             let first = cluster.partition(name, 0).await?;
-            Ok(topic_entries(
-                &settings::of(&first),
-                first.voters.len(),
-                first.has_spare,
-            ))
+            Ok(topic_entries(&settings::of(&first), first.voters.len(), first.has_spare))
         }
         // The empty name stands for the dynamic defaults of all brokers.
         RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
         RESOURCE_BROKER => broker::broker_entries(cluster, options, user, name),
-        _ => Err(Error::new(
-            Code::InvalidRequest,
-            "only topics and brokers have settings",
-        )),
+        _ => Err(Error::new(Code::InvalidRequest, "only topics and brokers have settings")),
     }
 }
 
@@ -142,12 +117,7 @@ pub(crate) async fn alter_configs(
 ) -> AlterConfigsResponse {
     let caught_up = cluster.catch_up().await;
     let mut response = AlterConfigsResponse::default();
-    for Resource {
-        kind,
-        name,
-        settings: edits,
-    } in resources
-    {
+    for Resource { kind, name, settings: edits } in resources {
         let altered = async {
             if kind != RESOURCE_TOPIC {
                 user.check_cluster(Operation::AlterConfigs)?;
@@ -169,11 +139,7 @@ pub(crate) async fn alter_configs(
             }
             caught_up.clone()?;
             let old = settings::of(&*cluster.partition(&name, 0).await?);
-            let base = if replaces {
-                Settings::new()
-            } else {
-                old.clone()
-            };
+            let base = if replaces { Settings::new() } else { old.clone() };
             let planner = cluster.planner();
             let new = planner.edit(base, &edits)?;
             if new == old {
@@ -184,11 +150,7 @@ pub(crate) async fn alter_configs(
         };
         let mut result = AlterConfigsResourceResponse::default();
         (result.error_code, result.error_message) = status(&altered.await);
-        response.responses.push(
-            result
-                .with_resource_type(kind)
-                .with_resource_name(text(&name)),
-        );
+        response.responses.push(result.with_resource_type(kind).with_resource_name(text(&name)));
     }
     response
 }

@@ -47,10 +47,7 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn failed(code: Code) -> Self {
-        Self {
-            error: Some(code),
-            ..Self::default()
-        }
+        Self { error: Some(code), ..Self::default() }
     }
 
     /// Decides where the consumer continues. `leader` is another node that it could be sent to, and `cut`
@@ -63,10 +60,7 @@ impl Entry {
         let known = position.leader_epoch;
         let leader = leader.filter(|it| (0..it.1).contains(&known));
         match (cut, u64::try_from(position.offset)) {
-            _ if leader.is_some() => Self {
-                leader,
-                ..Self::failed(Code::FencedLeaderEpoch)
-            },
+            _ if leader.is_some() => Self { leader, ..Self::failed(Code::FencedLeaderEpoch) },
             (Err(code), _) => Self::failed(code),
             (_, Err(_)) => Self::failed(Code::OffsetOutOfRange),
             (Ok(cut), Ok(next)) => Self {
@@ -99,11 +93,7 @@ impl Entry {
     }
 
     pub(super) fn source(&self, isolation: Isolation) -> Source {
-        Source {
-            log: self.group,
-            isolation,
-            is_local: self.replica == Replica::Own,
-        }
+        Source { log: self.group, isolation, is_local: self.replica == Replica::Own }
     }
 
     /// A new leader may report an earlier end than the consumer has reached.
@@ -154,22 +144,13 @@ mod tests {
 
     /// The consumer knows the leader epoch 3.
     fn at(offset: i64, leader_epoch: Option<i32>, cut: Result<Option<(i32, u64)>, Code>) -> Entry {
-        let position = Position {
-            offset,
-            size_max: 1,
-            leader_epoch: 3,
-            fetched_epoch: 0,
-        };
+        let position = Position { offset, size_max: 1, leader_epoch: 3, fetched_epoch: 0 };
         Entry::at(position, leader_epoch.map(|it| (NodeId(2), it)), cut)
     }
 
     fn read(mut entry: Entry, result: Result<u64, Code>) -> Entry {
         match result {
-            Ok(end) => entry.set_offsets(Offsets {
-                first: None,
-                stable_end: end,
-                end,
-            }),
+            Ok(end) => entry.set_offsets(Offsets { first: None, stable_end: end, end }),
             Err(code) => entry.on_failure(code),
         }
         entry
@@ -183,10 +164,8 @@ mod tests {
             ("replica", it.preferred_read_replica.0.into()),
             ("back to", it.diverging_epoch.end_offset),
         ];
-        let numbers = numbers
-            .iter()
-            .filter(|it| it.1 >= 0)
-            .map(|(name, it)| format!("{name} {it}"));
+        let numbers =
+            numbers.iter().filter(|it| it.1 >= 0).map(|(name, it)| format!("{name} {it}"));
         let error = Code::try_from_code(it.error_code).map(|it| format!("{it:?}"));
         Vec::from_iter(error.into_iter().chain(numbers)).join(", ")
     }
@@ -194,14 +173,8 @@ mod tests {
     #[test]
     fn a_consumer_is_told_its_end_or_where_to_go() {
         let plain = || at(10, None, Ok(None));
-        let near = || Entry {
-            replica: Replica::Other(NodeId(7)),
-            ..plain()
-        };
-        let served = Entry {
-            records: vec![0].into(),
-            ..read(plain(), Ok(20))
-        };
+        let near = || Entry { replica: Replica::Other(NodeId(7)), ..plain() };
+        let served = Entry { records: vec![0].into(), ..read(plain(), Ok(20)) };
         for (entry, expected) in [
             (read(plain(), Ok(20)), "end 20"),
             // A new leader may not know the end yet.
@@ -211,21 +184,12 @@ mod tests {
             (at(-5, None, Ok(None)), "OffsetOutOfRange"),
             (read(served, Err(Code::KafkaStorageError)), "end 20"),
             (read(at(10, Some(3), Ok(None)), Ok(20)), "end 20"),
-            (
-                at(10, Some(4), Err(Code::UnknownLeaderEpoch)),
-                "FencedLeaderEpoch, leader 2",
-            ),
-            (
-                at(10, None, Err(Code::UnknownLeaderEpoch)),
-                "UnknownLeaderEpoch",
-            ),
+            (at(10, Some(4), Err(Code::UnknownLeaderEpoch)), "FencedLeaderEpoch, leader 2"),
+            (at(10, None, Err(Code::UnknownLeaderEpoch)), "UnknownLeaderEpoch"),
             (at(10, None, Ok(Some((0, 9)))), "back to 9"),
             (read(at(10, None, Ok(Some((0, 10)))), Ok(20)), "end 20"),
             (read(near(), Ok(20)), "end 20, replica 7"),
-            (
-                read(near(), Err(Code::OffsetOutOfRange)),
-                "OffsetOutOfRange",
-            ),
+            (read(near(), Err(Code::OffsetOutOfRange)), "OffsetOutOfRange"),
         ] {
             assert_eq!(told(entry), expected);
         }

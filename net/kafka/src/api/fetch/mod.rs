@@ -118,10 +118,7 @@ impl<'a> Fetcher<'a> {
             cluster,
             budget,
             counters,
-            history: History {
-                consumer: budget.new_consumer(),
-                ..History::default()
-            },
+            history: History { consumer: budget.new_consumer(), ..History::default() },
         }
     }
 
@@ -176,37 +173,29 @@ impl<'a> Fetcher<'a> {
             (response.history.pace).on_response(Instant::now(), response.size);
         }
 
-        let sources = Vec::from_iter(
-            response
-                .partitions
-                .iter()
-                .map(|it| it.source(response.isolation)),
-        );
+        let sources =
+            Vec::from_iter(response.partitions.iter().map(|it| it.source(response.isolation)));
         let (mut partitions, mut records) = (response.partitions.into_iter(), Vec::new());
         let mut leaders = BTreeSet::new();
-        let topics = request
-            .topics
-            .iter()
-            .zip(names)
-            .map(|((topic, wanted), name)| {
-                // The grant may have been revoked during the wait.
-                let denied = name
-                    .ok()
-                    .and_then(|name| user.check_topic(Operation::Read, &name).and(current).err());
-                let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
-                    let mut it = denied.map_or(it, Entry::failed);
-                    leaders.extend(it.leader.map(|(node, _)| node));
-                    records.push(std::mem::take(&mut it.records));
-                    let mut data = it.into_data();
-                    data.partition_index = *index;
-                    data
-                });
-                let (name, id) = topic.fields();
-                FetchableTopicResponse::default()
-                    .with_topic(text(name))
-                    .with_topic_id(id)
-                    .with_partitions(partitions.collect())
+        let topics = request.topics.iter().zip(names).map(|((topic, wanted), name)| {
+            // The grant may have been revoked during the wait.
+            let denied = name
+                .ok()
+                .and_then(|name| user.check_topic(Operation::Read, &name).and(current).err());
+            let partitions = wanted.iter().zip(&mut partitions).map(|((index, _), it)| {
+                let mut it = denied.map_or(it, Entry::failed);
+                leaders.extend(it.leader.map(|(node, _)| node));
+                records.push(std::mem::take(&mut it.records));
+                let mut data = it.into_data();
+                data.partition_index = *index;
+                data
             });
+            let (name, id) = topic.fields();
+            FetchableTopicResponse::default()
+                .with_topic(text(name))
+                .with_topic_id(id)
+                .with_partitions(partitions.collect())
+        });
         let mut response = FetchResponse::default().with_responses(topics.collect());
         for node in leaders {
             cluster.add_endpoint(&mut response, node);
@@ -215,13 +204,7 @@ impl<'a> Fetcher<'a> {
         let shared: usize = records.iter().map(Slices::shared_size).sum();
         (self.counters.copied).fetch_add(copied as u64, Ordering::Relaxed);
         (self.counters.shared).fetch_add(shared as u64, Ordering::Relaxed);
-        Fetched {
-            response,
-            records,
-            quiet: Vec::new(),
-            sources,
-            is_interrupted,
-        }
+        Fetched { response, records, quiet: Vec::new(), sources, is_interrupted }
     }
 }
 
@@ -229,9 +212,7 @@ impl Response<'_> {
     async fn add_topic(&mut self, name: &Result<String, Code>, wanted: &[(i32, Position)]) {
         let (cluster, mut format) = (self.cluster, batch::Format::default());
         if let Ok(name) = name {
-            cluster
-                .expect_named(wanted.iter().map(|it| log_name(name, it.0)))
-                .await;
+            cluster.expect_named(wanted.iter().map(|it| log_name(name, it.0))).await;
             let rules = cluster.rules(name).await.unwrap_or_default();
             format = batch::Format {
                 has_append_times: rules.has_append_times,
@@ -304,10 +285,7 @@ impl Response<'_> {
         deadline: Instant,
         alarm: Option<&Alarm>,
     ) -> bool {
-        let (tails, will_wait) = (
-            self.cluster.tails(),
-            size_min > 0 && Instant::now() < deadline,
-        );
+        let (tails, will_wait) = (self.cluster.tails(), size_min > 0 && Instant::now() < deadline);
         let mut watched: Vec<usize> = (first..self.partitions.len()).chain(0..first).collect();
         watched.retain(|at| self.partitions[*at].is_readable());
         let mut unread = Vec::new();

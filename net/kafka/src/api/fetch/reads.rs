@@ -137,10 +137,7 @@ impl Response<'_> {
         self.granted_size = 0;
         self.charge();
         let (is_large, is_probed) = (self.large_size > 0, self.history.is_probed);
-        let turn = self
-            .budget
-            .turn(claim, self.owner, is_large, is_probed)
-            .await;
+        let turn = self.budget.turn(claim, self.owner, is_large, is_probed).await;
         self.history.is_probed |= turn.is_none();
         *self.memory = turn?;
         self.granted_size = size;
@@ -167,11 +164,7 @@ impl Response<'_> {
         let may_be_cut = it.lag == Lag::Behind && self.reads_large_blocks() || remainder.is_some();
         let is_strict =
             it.is_redirected() || !(has_memory && (is_first && self.size == 0 || may_be_cut));
-        let needed = if may_be_cut && !is_strict {
-            READ_SIZE_MAX
-        } else {
-            wanted
-        };
+        let needed = if may_be_cut && !is_strict { READ_SIZE_MAX } else { wanted };
         let share = share.filter(|share| is_strict && wanted > *share);
         let (size, is_share) = match (it.lag, share) {
             // Before a consumer is sent to a replica, a read checks its offset.
@@ -378,10 +371,7 @@ impl Response<'_> {
         let (room, paced_size, it) = (self.room(), self.paced_size(), &mut self.partitions[at]);
         let (before, from, mut is_cut) = (it.records.len(), it.next, false);
         let (shared_before, memory_before) = (it.records.shared_size(), it.records.memory_size());
-        let mut limit = batch::Limit {
-            size: it.size_max.min(before + room),
-            needs_one,
-        };
+        let mut limit = batch::Limit { size: it.size_max.min(before + room), needs_one };
         // A block of native records, or a kept chunk, counts as one batch. If it were cut, it would be read again.
         let whole = |limit: batch::Limit, size_max: usize| batch::Limit {
             size: match limit.needs_one {
@@ -425,8 +415,7 @@ impl Response<'_> {
         let aborted = aborted.map(|it| (it.transaction.first_offset, it.transaction.producer));
         let aborted =
             aborted.filter(|it| !bugs::is_on(Bug::FetchOmitsEarlierAbort) || it.0 >= from);
-        it.aborted
-            .extend(aborted.filter(|(first_offset, _)| from.max(*first_offset) < it.next));
+        it.aborted.extend(aborted.filter(|(first_offset, _)| from.max(*first_offset) < it.next));
         let offsets = Offsets::of(read);
         it.set_offsets(offsets);
         self.size += it.records.len() - before;

@@ -62,11 +62,7 @@ impl Remainders {
 
     /// The page that continues at this offset.
     pub(super) fn get(&self, source: Source, next: u64) -> Option<Rc<(Page, Charge)>> {
-        self.0
-            .get(&source)
-            .filter(|it| it.next == next)?
-            .page
-            .upgrade()
+        self.0.get(&source).filter(|it| it.next == next)?.page.upgrade()
     }
 
     /// A response has taken the page's records up to `next`.

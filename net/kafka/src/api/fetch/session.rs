@@ -71,11 +71,7 @@ fn name_of(topic: &FetchableTopicResponse, has_topic_ids: bool) -> TopicRef {
 
 impl Session {
     pub(crate) fn open(id: i32, request: &Fetch) -> Self {
-        let mut session = Self {
-            id,
-            has_topic_ids: request.has_topic_ids,
-            ..Self::default()
-        };
+        let mut session = Self { id, has_topic_ids: request.has_topic_ids, ..Self::default() };
         session.apply(request);
         session
     }
@@ -134,11 +130,7 @@ impl Session {
                 let cached = self.partitions.entry(key.clone()).or_insert_with(|| {
                     self.memory_size += memory_size(&topic);
                     self.next_rank += 1;
-                    Cached {
-                        position,
-                        told: None,
-                        rank: self.next_rank,
-                    }
+                    Cached { position, told: None, rank: self.next_rank }
                 });
                 cached.position = position;
                 self.active.insert(key);
@@ -257,11 +249,7 @@ pub(crate) fn complete(fetched: &mut Fetched, request: &Fetch, told: Vec<Told>) 
 fn offsets_of(it: &PartitionData) -> Told {
     let is_plain =
         it.error_code == 0 && it.preferred_read_replica.0 < 0 && it.diverging_epoch.end_offset < 0;
-    is_plain.then_some([
-        it.log_start_offset,
-        it.last_stable_offset,
-        it.high_watermark,
-    ])
+    is_plain.then_some([it.log_start_offset, it.last_stable_offset, it.high_watermark])
 }
 
 #[cfg(test)]

@@ -145,9 +145,7 @@ impl<'a> Producer<'a> {
                 if !(-1..=1).contains(&request.acks) {
                     return Err(Code::InvalidRequiredAcks);
                 }
-                cluster
-                    .expect_named(partitions.iter().map(|it| log_name(&name, it.0)))
-                    .await;
+                cluster.expect_named(partitions.iter().map(|it| log_name(&name, it.0))).await;
                 Ok((cluster.rules(&name).await?, name))
             };
             let (target, mut results) = (target.await, Vec::new());
@@ -184,8 +182,7 @@ impl<'a> Producer<'a> {
     /// Keeps later batches behind a refused one. librdkafka takes their success for that of all earlier ones.
     fn expect_retry(&mut self, to: Destination, records: Bytes) {
         if let Some(producer) = kafka::Batch::parse(records).and_then(|it| it.producer()) {
-            self.stream(to, producer.id, producer.epoch)
-                .on_refusal(producer);
+            self.stream(to, producer.id, producer.epoch).on_refusal(producer);
         }
     }
 
@@ -205,9 +202,7 @@ impl<'a> Producer<'a> {
         if is_transactional && !self.may_transact {
             return Err(Code::TransactionalIdAuthorizationFailed.into());
         }
-        let stream = batch
-            .producer()
-            .map(|it| (self.stream(to, it.id, it.epoch), it));
+        let stream = batch.producer().map(|it| (self.stream(to, it.id, it.epoch), it));
         let (owner, pool) = (Owner::Log(group), &self.budget.appends);
         // Everything that can wait comes before the records are decompressed.
         let admit = async {
@@ -252,20 +247,11 @@ impl<'a> Producer<'a> {
         let position = admitted?;
 
         rules.check_size(size)?;
-        let now = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .map_or(0, |it| it.as_millis() as i64);
+        let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
         let covered_size = if self.is_covered { size } else { 0 };
         let mut charge = pool.charge(&owner, size - covered_size);
-        let (mut append, size) = check(
-            self.budget,
-            cluster.topology().level,
-            &batch,
-            *rules,
-            now,
-            &mut charge,
-        )
-        .await?;
+        let (mut append, size) =
+            check(self.budget, cluster.topology().level, &batch, *rules, now, &mut charge).await?;
         charge.set(size.saturating_sub(covered_size));
         append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
         let must_start_at_0 = is_transactional && self.renews_epochs;
@@ -281,11 +267,7 @@ impl<'a> Producer<'a> {
             }
         }
         let pending = partition.append(append).await;
-        let target = Target {
-            log,
-            group,
-            must_start_at_0,
-        };
+        let target = Target { log, group, must_start_at_0 };
         let commit = match size <= covered_size {
             true => Either::Left(pending),
             // A task of its own frees the memory at the commit, also if the client reads no replies.
@@ -299,9 +281,7 @@ impl<'a> Producer<'a> {
         };
         Ok(InFlight {
             target,
-            sequenced: stream
-                .zip(position)
-                .map(|((stream, _), it)| (stream, it.sequence)),
+            sequenced: stream.zip(position).map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
             append_time: rules.has_append_times.then_some(now),
             commit,
@@ -316,9 +296,7 @@ impl<'a> Producer<'a> {
         }
         // With KIP-890, each transaction has a new epoch. Its sequences start at 0.
         let older = self.streams.extract_if((to, id, 0)..key, |_, _| true);
-        let hint = older
-            .last()
-            .map(|(_, it)| it.hint.clone().unwrap_or_default());
+        let hint = older.last().map(|(_, it)| it.hint.clone().unwrap_or_default());
         if self.budget.producers.free(&self.owner) == 0 {
             self.streams.clear();
         }
@@ -374,9 +352,7 @@ impl InFlight {
     ) -> Result<PartitionProduceResponse, Error> {
         let result = match self.commit {
             Either::Left(pending) => self.target.commit(cluster, pending).await,
-            Either::Right(task) => task
-                .await
-                .unwrap_or_else(|_| Err(Code::RequestTimedOut.into())),
+            Either::Right(task) => task.await.unwrap_or_else(|_| Err(Code::RequestTimedOut.into())),
         };
         let offset = match (result, &self.sequenced) {
             (result, None) => result?,
@@ -391,9 +367,8 @@ impl InFlight {
                 return Err(stream.settle(*sequence, error, may_close, is_restored));
             }
         };
-        let start = cluster
-            .start_offset(&self.target.log, self.target.group, offset + self.count)
-            .await;
+        let start =
+            cluster.start_offset(&self.target.log, self.target.group, offset + self.count).await;
         let mut it = PartitionProduceResponse::default();
         it.base_offset = offset.cast_signed();
         it.log_append_time_ms = self.append_time.unwrap_or(-1);
@@ -459,10 +434,7 @@ mod tests {
         for connection in &mut connections {
             (0..10).for_each(|id| drop(connection.stream((0, 1), id, 0)));
         }
-        assert_eq!(
-            connections.each_ref().map(|it| it.streams.len()),
-            [10, 0, 0, 0, 0]
-        );
+        assert_eq!(connections.each_ref().map(|it| it.streams.len()), [10, 0, 0, 0, 0]);
         connections[0].stream((0, 1), 10, 0);
         assert_eq!(budget.producers.free(&Owner::Anonymous), 9 * STREAM_SIZE);
     }

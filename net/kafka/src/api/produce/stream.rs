@@ -52,10 +52,8 @@ pub(super) struct Position {
 
 /// The full sequence that is nearest to a known one.
 fn widen(sequence: u32, near: u64) -> u64 {
-    let periods = near
-        .saturating_add(SEQUENCE_PERIOD / 2)
-        .saturating_sub(sequence.into())
-        / SEQUENCE_PERIOD;
+    let periods =
+        near.saturating_add(SEQUENCE_PERIOD / 2).saturating_sub(sequence.into()) / SEQUENCE_PERIOD;
     periods * SEQUENCE_PERIOD + u64::from(sequence)
 }
 
@@ -92,10 +90,7 @@ impl Stream {
         let is_oldest =
             self.window.available_permits() == PRODUCER_WINDOW && !self.follows_failure(sequence);
         permits.extend(Arc::clone(&self.window).acquire_owned().await);
-        Ok(Position {
-            sequence,
-            is_oldest,
-        })
+        Ok(Position { sequence, is_oldest })
     }
 
     async fn full_sequence(
@@ -120,10 +115,7 @@ impl Stream {
     }
 
     pub(super) fn on_refusal(&self, producer: kafka::Producer) {
-        self.on_failure(widen(
-            producer.sequence,
-            self.near.get().map_or(0, |it| it.0),
-        ));
+        self.on_failure(widen(producer.sequence, self.near.get().map_or(0, |it| it.0)));
     }
 
     fn on_failure(&self, sequence: u64) {
@@ -157,10 +149,9 @@ impl Stream {
                     error
                 };
             }
-            Code::OutOfOrderSequenceNumber | Code::UnknownProducerId => Error::new(
-                Code::NotEnoughReplicas,
-                "an earlier batch has to be sent again first",
-            ),
+            Code::OutOfOrderSequenceNumber | Code::UnknownProducerId => {
+                Error::new(Code::NotEnoughReplicas, "an earlier batch has to be sent again first")
+            }
             _ => error,
         };
         if error.0.is_retriable() {
@@ -204,13 +195,7 @@ mod tests {
 
     #[test]
     fn sequences_are_widened_across_the_wrap_in_both_directions() {
-        for near in [
-            0,
-            5,
-            SEQUENCE_PERIOD - 1,
-            SEQUENCE_PERIOD,
-            7 * SEQUENCE_PERIOD + 3,
-        ] {
+        for near in [0, 5, SEQUENCE_PERIOD - 1, SEQUENCE_PERIOD, 7 * SEQUENCE_PERIOD + 3] {
             for full in [near.saturating_sub(50_000), near, near + 50_000] {
                 assert_eq!(widen((full % SEQUENCE_PERIOD) as u32, near), full);
             }
@@ -230,27 +215,9 @@ mod tests {
             (Some(5), gap(), false, false, OutOfOrderSequenceNumber),
             (None, gap(), false, true, UnknownProducerId),
             (Some(4), gap(), false, true, NotEnoughReplicas),
-            (
-                None,
-                AppendError::SequenceTooOld,
-                false,
-                false,
-                OutOfOrderSequenceNumber,
-            ),
-            (
-                None,
-                AppendError::UnknownProducer,
-                false,
-                false,
-                NotEnoughReplicas,
-            ),
-            (
-                Some(4),
-                AppendError::NoTransaction,
-                true,
-                true,
-                Code::InvalidProducerEpoch,
-            ),
+            (None, AppendError::SequenceTooOld, false, false, OutOfOrderSequenceNumber),
+            (None, AppendError::UnknownProducer, false, false, NotEnoughReplicas),
+            (Some(4), AppendError::NoTransaction, true, true, Code::InvalidProducerEpoch),
         ] {
             let memory = Pool::new(1, 1).charge(&Owner::Anonymous, 0);
             let stream = Stream::new(((0, 0), 1, 0), false, None, memory);

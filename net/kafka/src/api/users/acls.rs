@@ -40,22 +40,16 @@ impl Binding {
     /// Refuses what would not be enforced.
     fn creation(&self) -> Entry {
         if self.permission != ALLOW {
-            return Err(invalid(
-                "only ALLOW is supported; whatever no ACL allows is denied",
-            ));
+            return Err(invalid("only ALLOW is supported; whatever no ACL allows is denied"));
         } else if self.host.as_deref() != Some(WILDCARD) {
             return Err(invalid("an ACL cannot be limited to a host; use '*'"));
         } else if ![LITERAL, PREFIXED].contains(&self.pattern) {
             return Err(invalid("the pattern type must be LITERAL or PREFIXED"));
         }
         let kind = Kind::LIST.into_iter().find(|it| *it as i8 == self.kind);
-        let operation = Operation::LIST
-            .into_iter()
-            .find(|it| *it as i8 == self.operation);
+        let operation = Operation::LIST.into_iter().find(|it| *it as i8 == self.operation);
         let acl = Acl {
-            user: self
-                .user()
-                .ok_or_else(|| invalid("the principal must be User:NAME"))?,
+            user: self.user().ok_or_else(|| invalid("the principal must be User:NAME"))?,
             kind: kind.ok_or_else(|| {
                 invalid("only topics, groups, transactional ids and the cluster have ACLs")
             })?,
@@ -113,19 +107,15 @@ pub(super) fn describe_acls(user: &User, version: i16, filter: &Binding) -> Desc
             .with_operation(acl.operation as i8)
             .with_permission_type(ALLOW);
         let resource = resources.entry((acl.kind, acl.name, acl.is_prefix));
-        resource
-            .or_insert_with(|| Vec::with_capacity(1))
-            .push(described);
+        resource.or_insert_with(|| Vec::with_capacity(1)).push(described);
     }
-    let resources = resources
-        .into_iter()
-        .map(|((kind, name, is_prefix), acls)| {
-            DescribeAclsResource::default()
-                .with_resource_type(kind as i8)
-                .with_resource_name(text(name))
-                .with_pattern_type(pattern(is_prefix))
-                .with_acls(acls)
-        });
+    let resources = resources.into_iter().map(|((kind, name, is_prefix), acls)| {
+        DescribeAclsResource::default()
+            .with_resource_type(kind as i8)
+            .with_resource_name(text(name))
+            .with_pattern_type(pattern(is_prefix))
+            .with_acls(acls)
+    });
     response.with_resources(resources.collect())
 }
 
@@ -136,23 +126,16 @@ pub(super) async fn create_acls(
     acls: &[Binding],
 ) -> CreateAclsResponse {
     let allowed = check_acl_request(user, version, Operation::Alter);
-    let mut entries = Vec::from_iter(
-        acls.iter()
-            .map(|it| allowed.clone().and_then(|()| it.creation())),
-    );
+    let mut entries =
+        Vec::from_iter(acls.iter().map(|it| allowed.clone().and_then(|()| it.creation())));
     // Without its DENY, the rest of a request would allow more than it does in Kafka.
     if acls.iter().any(|it| it.permission != ALLOW) {
         let cause = "the request also has a DENY, which is not supported";
-        entries
-            .iter_mut()
-            .filter(|it| it.is_ok())
-            .for_each(|it| *it = Err(invalid(cause)));
+        entries.iter_mut().filter(|it| it.is_ok()).for_each(|it| *it = Err(invalid(cause)));
     }
     commit_entries(cluster, user, &mut entries, false).await;
     let results = entries.iter().map(status).map(|(code, message)| {
-        AclCreationResult::default()
-            .with_error_code(code)
-            .with_error_message(message)
+        AclCreationResult::default().with_error_code(code).with_error_message(message)
     });
     CreateAclsResponse::default().with_results(results.collect())
 }
@@ -172,11 +155,8 @@ pub(super) async fn delete_acls(
         entries.push(allowed.clone().and_then(|()| {
             let found = filter.find(&policy).take(room + 1);
             let found = Vec::from_iter(found.map(|it| AccessChange::RemoveAcl(it.owned())));
-            let too_many = || {
-                invalid(format!(
-                    "one request can delete only {DELETED_COUNT_MAX} ACLs"
-                ))
-            };
+            let too_many =
+                || invalid(format!("one request can delete only {DELETED_COUNT_MAX} ACLs"));
             room = room.checked_sub(found.len()).ok_or_else(too_many)?;
             Ok(found)
         }));

@@ -36,37 +36,24 @@ pub(crate) async fn answer_access(
         Request::DescribeAcls(filter) => {
             encode_as(header, layout, acls::describe_acls(user, version, &filter))
         }
-        Request::CreateAcls(acls) => encode_as(
-            header,
-            layout,
-            acls::create_acls(cluster, user, version, &acls).await,
-        ),
-        Request::DeleteAcls(filters) => encode_as(
-            header,
-            layout,
-            acls::delete_acls(cluster, user, version, &filters).await,
-        ),
-        Request::DescribeQuotas {
-            components,
-            is_strict,
-        } => encode(
-            header,
-            quotas::describe_quotas(user, &components, is_strict),
-        ),
-        Request::AlterQuotas {
-            entries,
-            is_dry_run,
-        } => encode(
-            header,
-            quotas::alter_quotas(cluster, user, entries, is_dry_run).await,
-        ),
+        Request::CreateAcls(acls) => {
+            encode_as(header, layout, acls::create_acls(cluster, user, version, &acls).await)
+        }
+        Request::DeleteAcls(filters) => {
+            encode_as(header, layout, acls::delete_acls(cluster, user, version, &filters).await)
+        }
+        Request::DescribeQuotas { components, is_strict } => {
+            encode(header, quotas::describe_quotas(user, &components, is_strict))
+        }
+        Request::AlterQuotas { entries, is_dry_run } => {
+            encode(header, quotas::alter_quotas(cluster, user, entries, is_dry_run).await)
+        }
         Request::DescribePasswords(names) => {
             encode(header, passwords::describe_passwords(user, &names))
         }
-        Request::AlterPasswords(edits) => encode(
-            header,
-            passwords::alter_passwords(cluster, user, &edits).await,
-        ),
+        Request::AlterPasswords(edits) => {
+            encode(header, passwords::alter_passwords(cluster, user, &edits).await)
+        }
     }
 }
 

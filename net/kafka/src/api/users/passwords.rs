@@ -34,10 +34,7 @@ fn by_user<'a, T>(
     let mut users = BTreeMap::new();
     for (user, item) in items {
         let repeated = || Error::new(Code::DuplicateResource, "the request names the user twice");
-        users
-            .entry(user)
-            .and_modify(|it| *it = Err(repeated()))
-            .or_insert(Ok(item));
+        users.entry(user).and_modify(|it| *it = Err(repeated())).or_insert(Ok(item));
     }
     users
 }
@@ -66,10 +63,7 @@ pub(super) fn describe_passwords(
             let info = CredentialInfo::default().with_mechanism(number);
             Some(info.with_iterations(iterations.cast_signed()))
         });
-        (
-            name,
-            Some(Vec::from_iter(infos)).filter(|it| !it.is_empty()),
-        )
+        (name, Some(Vec::from_iter(infos)).filter(|it| !it.is_empty()))
     };
     let users = match names {
         [] => by_user(policy.user_names().map(infos).filter(|it| it.1.is_some())),
@@ -94,9 +88,8 @@ pub(super) async fn alter_passwords(
         Err(code) => Err(code.into()),
     };
     let edits = by_user(edits.iter().map(|it| (it.user.as_str(), it)));
-    let entries = edits
-        .values()
-        .map(|edit| password_change(user, allowed.clone().and(edit.clone())?));
+    let entries =
+        edits.values().map(|edit| password_change(user, allowed.clone().and(edit.clone())?));
     let mut entries = Vec::from_iter(entries);
     commit_entries(cluster, user, &mut entries, false).await;
     let results = edits.keys().zip(&entries).map(|(name, entry)| {

@@ -27,18 +27,12 @@ const MATCH_ANY: i8 = 2;
 
 fn parts(entity: &Entity) -> impl Iterator<Item = (&'static str, Option<&str>)> {
     let all = [(USER, &entity.user), (CLIENT, &entity.client)].into_iter();
-    all.filter(|it| *it.1 != Selector::Absent)
-        .map(|(kind, it)| (kind, it.name()))
+    all.filter(|it| *it.1 != Selector::Absent).map(|(kind, it)| (kind, it.name()))
 }
 
 fn check_filter(components: &[Component]) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
-    for Component {
-        kind,
-        matching,
-        name,
-    } in components
-    {
+    for Component { kind, matching, name } in components {
         if kind.is_empty() || !seen.insert(kind.as_str()) {
             return Err(invalid("an entity type is empty, or given twice"));
         } else if ![USER, CLIENT, IP].contains(&kind.as_str()) {
@@ -50,15 +44,11 @@ fn check_filter(components: &[Component]) -> Result<(), Error> {
             (*matching, name),
             (MATCH_NAME, Some(_)) | (MATCH_DEFAULT | MATCH_ANY, None)
         ) {
-            return Err(invalid(
-                "an exact match needs a name, and the other two take none",
-            ));
+            return Err(invalid("an exact match needs a name, and the other two take none"));
         }
     }
     match seen.contains(IP) && seen.len() > 1 {
-        true => Err(invalid(
-            "an address cannot be combined with a user or a client id",
-        )),
+        true => Err(invalid("an address cannot be combined with a user or a client id")),
         false => Ok(()),
     }
 }
@@ -66,30 +56,21 @@ fn check_filter(components: &[Component]) -> Result<(), Error> {
 /// Takes the quotas of one entity.
 fn described(rules: &[QuotaRule]) -> EntryData {
     let entity = parts(&rules[0].entity).map(|(kind, name)| {
-        EntityData::default()
-            .with_entity_type(kind.into())
-            .with_entity_name(name.map(text))
+        EntityData::default().with_entity_type(kind.into()).with_entity_name(name.map(text))
     });
     let values = rules.iter().map(|it| {
         let key = match it.direction {
             Direction::Produce => PRODUCE,
             Direction::Fetch => FETCH,
         };
-        ValueData::default()
-            .with_key(key.into())
-            .with_value(it.bytes_per_second as f64)
+        ValueData::default().with_key(key.into()).with_value(it.bytes_per_second as f64)
     });
-    EntryData::default()
-        .with_entity(entity.collect())
-        .with_values(values.collect())
+    EntryData::default().with_entity(entity.collect()).with_values(values.collect())
 }
 
 impl QuotaEdit {
     fn changes(&self) -> Entry {
-        let mut entity = Entity {
-            user: Selector::Absent,
-            client: Selector::Absent,
-        };
+        let mut entity = Entity { user: Selector::Absent, client: Selector::Absent };
         for (kind, name) in &self.entity {
             let part = match kind.as_str() {
                 USER => &mut entity.user,
@@ -112,16 +93,10 @@ impl QuotaEdit {
                 }
             };
             if value.is_some_and(|it| it.fract() != 0.0 || !(1.0..=i64::MAX as f64).contains(&it)) {
-                return Err(invalid(format!(
-                    "{key} must be a whole number from 1 to 2^63"
-                )));
+                return Err(invalid(format!("{key} must be a whole number from 1 to 2^63")));
             }
             let (entity, rate) = (entity.clone(), value.map(|it| it as u64));
-            let change = AccessChange::SetQuota {
-                entity,
-                direction,
-                rate,
-            };
+            let change = AccessChange::SetQuota { entity, direction, rate };
             change.validate().map_err(invalid)?;
             changes.push(change);
         }
@@ -136,18 +111,13 @@ pub(super) fn describe_quotas(
     is_strict: bool,
 ) -> DescribeClientQuotasResponse {
     let mut response = DescribeClientQuotasResponse::default();
-    let allowed = user
-        .check_status(Operation::DescribeConfigs)
-        .map_err(Error::from);
+    let allowed = user.check_status(Operation::DescribeConfigs).map_err(Error::from);
     let allowed = allowed.and_then(|()| check_filter(components));
     (response.error_code, response.error_message) = status(&allowed);
     if allowed.is_err() {
         return response.with_entries(None);
     }
-    let (sees_all, own) = (
-        user.on_cluster(Operation::DescribeConfigs),
-        user.principal.author(),
-    );
+    let (sees_all, own) = (user.on_cluster(Operation::DescribeConfigs), user.principal.author());
     let is_listed = |entity: &Entity| {
         let matches = |it: &Component| {
             parts(entity).any(|(kind, name)| {
@@ -160,9 +130,7 @@ pub(super) fn describe_quotas(
     };
     let policy = user.security().policy();
     let entities = policy.quotas().chunk_by(|a, b| a.entity == b.entity);
-    let entries = entities
-        .filter(|it| is_listed(&it[0].entity))
-        .map(described);
+    let entries = entities.filter(|it| is_listed(&it[0].entity)).map(described);
     response.with_entries(Some(entries.collect()))
 }
 

@@ -98,11 +98,7 @@ impl Buckets {
             self.swept_at = Some(now);
         }
         let rate = quota.bytes_per_second.max(1);
-        let mut key = (
-            direction,
-            quota.is_per_user.then(|| user.clone()),
-            Clients::All,
-        );
+        let mut key = (direction, quota.is_per_user.then(|| user.clone()), Clients::All);
         if quota.is_per_client {
             key.2 = Clients::One(client.into());
             if self.all.len() >= BUCKET_COUNT_MAX && !self.all.contains_key(&key) {
@@ -111,14 +107,7 @@ impl Buckets {
         }
         let (rate, bytes) = (rate as f64, f64::INFINITY);
         let bucket = self.all.entry(key).or_insert_with(|| {
-            Arc::new(Bucket {
-                level: Mutex::new(Level {
-                    bytes,
-                    total: 0,
-                    rate,
-                    at: now,
-                }),
-            })
+            Arc::new(Bucket { level: Mutex::new(Level { bytes, total: 0, rate, at: now }) })
         });
         lock(&bucket.level).set_rate(rate);
         Arc::clone(bucket)
@@ -132,21 +121,12 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn quota(bytes_per_second: u64, is_per_user: bool, is_per_client: bool) -> Quota {
-        Quota {
-            bytes_per_second,
-            is_per_user,
-            is_per_client,
-        }
+        Quota { bytes_per_second, is_per_user, is_per_client }
     }
 
     impl Buckets {
         fn of(&mut self, user: &str, client: &str, quota: Quota, now: Instant) -> Arc<Bucket> {
-            self.get(
-                Direction::Produce,
-                (&Owner::User(user.into()), client),
-                quota,
-                now,
-            )
+            self.get(Direction::Produce, (&Owner::User(user.into()), client), quota, now)
         }
     }
 
@@ -176,11 +156,8 @@ mod tests {
     #[test]
     fn a_debt_outlasts_a_sweep_and_only_a_higher_rate_changes_its_duration() {
         let (mut buckets, start) = (Buckets::default(), Instant::now());
-        let mut take = |rate, size, now| {
-            buckets
-                .of("a", "", quota(rate, true, false), now)
-                .take(size, now)
-        };
+        let mut take =
+            |rate, size, now| buckets.of("a", "", quota(rate, true, false), now).take(size, now);
         assert_eq!(take(100, 500_100, start), 5000 * SECOND);
         assert_eq!(take(100, 0, start + 1000 * SECOND), 4000 * SECOND);
         assert_eq!(take(400_000, 0, start + 1000 * SECOND), SECOND);

@@ -70,20 +70,12 @@ pub(crate) fn classify(mut head: &[u8]) -> Option<(Direction, Cow<'_, str>)> {
     };
     let (_version, _correlation) = (head.try_get_i16().ok()?, head.try_get_i32().ok()?);
     let size = usize::try_from(head.try_get_i16().ok()?).unwrap_or(0);
-    Some((
-        direction,
-        String::from_utf8_lossy(head.get(..size).unwrap_or(head)),
-    ))
+    Some((direction, String::from_utf8_lossy(head.get(..size).unwrap_or(head))))
 }
 
 impl Throttle {
     pub(crate) fn new(counters: Arc<Throttling>, log: Arc<ServerLog>) -> Self {
-        Self {
-            buckets: Mutex::default(),
-            reported_at: Mutex::default(),
-            counters,
-            log,
-        }
+        Self { buckets: Mutex::default(), reported_at: Mutex::default(), counters, log }
     }
 
     /// Waits for a request's turn. A Produce is charged its `size` then. `None` if it has no quota.
@@ -122,13 +114,7 @@ impl Throttle {
                     debt = bucket.debt_up_to(total, now);
                     *produced = Some(Mark(Arc::clone(&bucket), total));
                 }
-                return Some(Metered {
-                    direction,
-                    quota,
-                    bucket,
-                    debt,
-                    is_overdue,
-                });
+                return Some(Metered { direction, quota, bucket, debt, is_overdue });
             }
             mark = Some(Mark(bucket, total));
             waiting.get_or_insert_with(|| Counted::new(&self.counters.connections));
@@ -138,17 +124,11 @@ impl Throttle {
 
     /// The `throttle_time_ms` of a response. Metrics and the server log note it.
     pub(crate) fn throttle_time(&self, request: &Metered, user: &Owner, client: &str) -> i32 {
-        let millis = request
-            .debt
-            .as_micros()
-            .div_ceil(1000)
-            .min(i32::MAX as u128) as u64;
+        let millis = request.debt.as_micros().div_ceil(1000).min(i32::MAX as u128) as u64;
         if millis == 0 {
             return 0;
         }
-        let Metered {
-            direction, quota, ..
-        } = *request;
+        let Metered { direction, quota, .. } = *request;
         self.counters.requests[direction as usize].fetch_add(1, Ordering::Relaxed);
         self.counters.millis[direction as usize].fetch_add(millis, Ordering::Relaxed);
         let mut reported_at = lock(&self.reported_at);
@@ -175,10 +155,7 @@ impl Metered {
     pub(crate) fn charge(&mut self, size: usize) {
         // Clients accept a response without partitions only if it has a throttle time.
         let least = Duration::from_millis(self.is_overdue.into());
-        self.debt = self
-            .bucket
-            .take(size, Instant::now())
-            .clamp(least, FETCH_PAUSE_MAX);
+        self.debt = self.bucket.take(size, Instant::now()).clamp(least, FETCH_PAUSE_MAX);
     }
 }
 

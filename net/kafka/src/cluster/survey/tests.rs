@@ -34,17 +34,13 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
     });
     let mut topology = Topology::fixed(&voters, &[], &Placement::SINGLE);
     let log = Log::new("t-0", ShardId(0), nodes.into());
-    topology.logs = [CATALOG, GroupId(1)]
-        .map(|it| (it, log.clone().into()))
-        .into();
+    topology.logs = [CATALOG, GroupId(1)].map(|it| (it, log.clone().into())).into();
     let port = Port::new(DEFAULT, ([127, 0, 0, 1], 9092).into());
     for (fault, own, found, coordinator, expected) in TABLE {
         let (own, mut status, mut leases) = (NodeId(own), Status::default(), Leases::default());
         let state = status.logs.entry(GroupId(1)).or_default();
         for (node, found) in nodes.into_iter().zip(found.chars()) {
-            let role = " LFC"
-                .find(found)
-                .and_then(|it| ReplicaState::from_code(it as u8));
+            let role = " LFC".find(found).and_then(|it| ReplicaState::from_code(it as u8));
             state.replicas.extend(role.map(|it| (node, it)));
             state.leader = state.leader.or((found == 'L').then_some(node));
             match role {

@@ -99,9 +99,7 @@ impl Session {
 
     pub(crate) fn has_expired(&mut self, timeout: Duration, now: Instant) -> bool {
         let start = self.heard_at.filter(|at| now < *at + STALL_TIME);
-        now >= *self
-            .expires_at
-            .get_or_insert(start.unwrap_or(now) + timeout)
+        now >= *self.expires_at.get_or_insert(start.unwrap_or(now) + timeout)
     }
 }
 
@@ -162,12 +160,7 @@ impl Member {
     /// Whether its client has stopped waiting for its first join. It would get partitions that nobody reads, and
     /// hold up the next rebalance until its session ends.
     pub(crate) fn has_given_up(&self) -> bool {
-        self.is_new
-            && self
-                .joining
-                .0
-                .as_ref()
-                .is_some_and(oneshot::Sender::is_closed)
+        self.is_new && self.joining.0.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
 
     pub(crate) fn renew_session(&mut self) {

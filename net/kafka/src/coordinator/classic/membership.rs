@@ -100,9 +100,7 @@ impl Membership {
         let members = self.members.iter();
         let members = members.map(|(id, it)| id.len() + it.profile.size() + it.assignment.len());
         let pending = self.pending.keys().map(|id| PENDING_OVERHEAD + id.len());
-        let sizes = members
-            .chain(pending)
-            .chain(self.consumers.iter().map(|it| it.size()));
+        let sizes = members.chain(pending).chain(self.consumers.iter().map(|it| it.size()));
         self.protocol_type.len() + self.protocol.len() + sizes.sum::<usize>()
     }
 
@@ -120,9 +118,8 @@ impl Membership {
 
     /// How much a join can add to [`Self::size`].
     pub(crate) fn growth_by_join(&self, join: &Join) -> usize {
-        let before = self
-            .id_before(join)
-            .map_or(0, |id| id.len() + self.members[id].profile.size());
+        let before =
+            self.id_before(join).map_or(0, |id| id.len() + self.members[id].profile.size());
         let before = (self.consumers.as_ref()).map_or(before, |it| it.size_of(&join.member));
         (join.member.len() + join.profile.size()).saturating_sub(before)
             + (join.protocol_type.len()).saturating_sub(self.protocol_type.len())
@@ -274,9 +271,7 @@ impl Membership {
         let is_consistent = has_same_type
             && !join.protocol_type.is_empty()
             && join.profile.protocols.iter().any(|it| is_shared(&it.name));
-        is_consistent
-            .then_some(())
-            .ok_or(Code::InconsistentGroupProtocol)
+        is_consistent.then_some(()).ok_or(Code::InconsistentGroupProtocol)
     }
 
     fn add(&mut self, join: Join, initial_delay: Duration, now: Instant) -> Reply<Joined> {
@@ -303,10 +298,7 @@ impl Membership {
             self.answer_join(&join.member, joined);
         } else {
             let instance = member.profile.instance.take();
-            member.profile = Profile {
-                instance,
-                ..join.profile
-            };
+            member.profile = Profile { instance, ..join.profile };
             self.rebalance(now);
         }
         reply

@@ -41,10 +41,7 @@ impl Membership {
     }
 
     pub(crate) fn start_timer(&mut self, now: Instant) {
-        self.timer = Some(Timer {
-            at: now + self.rebalance_timeout(),
-            initial: None,
-        });
+        self.timer = Some(Timer { at: now + self.rebalance_timeout(), initial: None });
     }
 
     pub(crate) fn rebalance_for_new_member(&mut self, initial_delay: Duration, now: Instant) {
@@ -94,8 +91,7 @@ impl Membership {
 
     /// Starts the next generation. A static member that has not rejoined stays until its session ends.
     fn end_join_phase(&mut self, now: Instant) {
-        self.members
-            .retain(|_, it| it.joining.is_waiting() || it.is_static());
+        self.members.retain(|_, it| it.joining.is_waiting() || it.is_static());
         self.start_timer(now);
         if self.members.is_empty() {
             (self.state, self.timer) = (State::Empty, None);

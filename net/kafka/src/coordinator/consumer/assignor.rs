@@ -121,10 +121,7 @@ fn uniform(counts: &BTreeMap<GroupId, i32>, readers: &[Reader<'_>]) -> Vec<Vec<P
 
 impl Shares<'_> {
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Vec<Part>) -> T) -> T {
-        let (target, loads) = (
-            &mut self.targets[at],
-            &mut self.classes[self.class_of[at]].1,
-        );
+        let (target, loads) = (&mut self.targets[at], &mut self.classes[self.class_of[at]].1);
         loads.remove(&(target.len(), at));
         let result = change(target);
         loads.insert((target.len(), at));

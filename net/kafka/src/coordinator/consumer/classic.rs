@@ -94,10 +94,7 @@ impl Membership {
 
     fn to_consumers(&self, topics: &Topics) -> Option<Consumers> {
         (self.members.is_empty() || self.protocol_type == CONSUMER).then_some(())?;
-        let mut group = Consumers {
-            epoch: self.generation.max(1),
-            ..Consumers::default()
-        };
+        let mut group = Consumers { epoch: self.generation.max(1), ..Consumers::default() };
         let mut claims = Vec::new();
         for (id, member) in &self.members {
             let (details, kept) = details_of(&member.profile)?;
@@ -193,13 +190,10 @@ impl Consumers {
         let mut protocols = join.profile.protocols.iter().map(|it| &it.name);
         let protocol = protocols.find(|name| others().all(|(_, it)| it.offers(name)));
         let parsed = details_of(&join.profile).filter(|_| join.protocol_type == CONSUMER);
-        let (protocol, (mut details, kept)) = protocol
-            .zip(parsed)
-            .ok_or(Code::InconsistentGroupProtocol)?;
+        let (protocol, (mut details, kept)) =
+            protocol.zip(parsed).ok_or(Code::InconsistentGroupProtocol)?;
         if !join.is_new && (instance.is_some() || pending.remove(id).is_none()) {
-            details
-                .instance
-                .clone_from(&self.classic(id, instance)?.details.instance);
+            details.instance.clone_from(&self.classic(id, instance)?.details.instance);
         } else if replaced.is_none() && self.members.len() + pending.len() >= MEMBER_COUNT_MAX {
             return Err(Code::GroupMaxSizeReached);
         } else if join.is_new && join.confirms_id && instance.is_none() {
@@ -249,10 +243,7 @@ impl Consumers {
     ) -> Result<Synced, Code> {
         self.hear_classic(&sync.caller, now)?;
         let member = &self.members[&sync.caller.member];
-        let protocol = sync
-            .protocol
-            .as_ref()
-            .unwrap_or(&member.details.protocols[0].0);
+        let protocol = sync.protocol.as_ref().unwrap_or(&member.details.protocols[0].0);
         if !member.offers(protocol) || sync.protocol_type.iter().any(|it| it != CONSUMER) {
             return Err(Code::InconsistentGroupProtocol);
         }

@@ -149,10 +149,7 @@ impl Groups {
 impl Consumers {
     /// How much these details of a member add to [`Self::size`].
     fn growth(&self, id: &str, details: &Details, all: &Topics) -> usize {
-        let replaced = details
-            .instance
-            .as_ref()
-            .and_then(|it| self.id_of_instance(it));
+        let replaced = details.instance.as_ref().and_then(|it| self.id_of_instance(it));
         let before = self.size_of(replaced.map_or(id, String::as_str));
         let topics = details.topics().filter(|it| !self.topics.contains_key(*it));
         let topics = topics.filter_map(|name| Some(topic_size(name, all.get(name)?)));
@@ -255,10 +252,7 @@ impl Consumers {
         } else {
             self.remove(&request.member);
         }
-        Answer {
-            epoch: request.epoch,
-            ..Answer::default()
-        }
+        Answer { epoch: request.epoch, ..Answer::default() }
     }
 
     /// Checks the epoch of a heartbeat, and returns whether it is the latest.

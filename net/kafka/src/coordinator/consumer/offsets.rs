@@ -39,9 +39,7 @@ impl Consumers {
         } else {
             is_current
         };
-        (is_valid && !member.is_parked)
-            .then_some(())
-            .ok_or(stale(member))
+        (is_valid && !member.is_parked).then_some(()).ok_or(stale(member))
     }
 
     pub(in crate::coordinator) fn check_fetch(&self, id: &str, epoch: i32) -> Result<(), Code> {

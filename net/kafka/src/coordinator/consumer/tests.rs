@@ -20,10 +20,9 @@ fn random_counts(rng: &mut Rng) -> BTreeMap<GroupId, i32> {
 
 /// Checks that each subscribed partition goes to one subscriber. Returns how many have left a member.
 fn assign(assignor: Assignor, counts: &BTreeMap<GroupId, i32>, members: &mut [Member]) -> usize {
-    let readers = Vec::from_iter(members.iter().map(|(topics, target)| Reader {
-        topics: topics.clone(),
-        target,
-    }));
+    let readers = Vec::from_iter(
+        members.iter().map(|(topics, target)| Reader { topics: topics.clone(), target }),
+    );
     let (targets, mut moved) = (assignor.assign(counts, &readers), 0);
     let mut given = targets.concat();
     given.sort_unstable();
@@ -85,9 +84,7 @@ fn range_splits_topics_of_equal_size_alike() {
     let counts = BTreeMap::from([(GroupId(1), 4), (GroupId(2), 4)]);
     let mut members = vec![(counts.keys().copied().collect(), BTreeSet::new()); 3];
     assign(Assignor::Range, &counts, &mut members);
-    let indexes = members
-        .iter()
-        .map(|it| it.1.iter().map(|it| it.1).collect());
+    let indexes = members.iter().map(|it| it.1.iter().map(|it| it.1).collect());
     let expected = [vec![0, 1, 0, 1], vec![2, 2], vec![3, 3]];
     assert_eq!(indexes.collect::<Vec<Vec<i32>>>(), expected);
 }
@@ -96,10 +93,7 @@ fn range_splits_topics_of_equal_size_alike() {
 fn patterns_match_whole_names_of_topics() {
     let logs = "a.b-0 a.b-1 a.b-3 axb-0 B7-0 gap-1 plain a.b-0@kept".split(' ');
     let topics = Topics::new(1, (1..).map(GroupId).zip(logs));
-    assert_eq!(
-        topics.get("a.b").map(|it| (it.id.0, it.count)),
-        Some((1, 2))
-    );
+    assert_eq!(topics.get("a.b").map(|it| (it.id.0, it.count)), Some((1, 2)));
     for (pattern, expected) in [
         (".*", "B7 a.b axb"),
         ("", ""),
@@ -137,10 +131,7 @@ fn classic_assignments_round_trip_and_damage_is_survived() {
         let bytes = encode_assignment(&BTreeMap::from(topics.clone()));
         let named = topics.map(|(name, indexes)| (name.to_owned(), indexes));
         assert_eq!(decode_assignment(&bytes), Some((named.into(), false)));
-        assert_eq!(
-            decode_assignment(&bytes.slice(..rng.usize(1..bytes.len()))),
-            None
-        );
+        assert_eq!(decode_assignment(&bytes.slice(..rng.usize(1..bytes.len()))), None);
         let mut damaged = bytes.to_vec();
         damaged[rng.usize(..bytes.len())] = rng.u8(..);
         let damaged = Bytes::from(damaged);

@@ -55,11 +55,7 @@ impl Topics {
                 _ => {}
             }
         }
-        Self {
-            revision: Some(revision),
-            all,
-            ..Self::default()
-        }
+        Self { revision: Some(revision), all, ..Self::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Topic> {
@@ -74,9 +70,7 @@ impl Topics {
         }
         let known = self.matches.borrow().get(pattern).cloned();
         let found = known.map_or_else(|| self.search(pattern), Ok)?;
-        Ok(Vec::from_iter(
-            found.iter().map(|at| &*self.all[*at as usize].0),
-        ))
+        Ok(Vec::from_iter(found.iter().map(|at| &*self.all[*at as usize].0)))
     }
 
     fn search(&self, pattern: &str) -> Result<Rc<[u32]>, Error> {
@@ -103,11 +97,7 @@ impl Topics {
 fn compile(pattern: &str) -> Result<Regex, regex::Error> {
     let build = |pattern: &str| {
         let mut builder = RegexBuilder::new(pattern);
-        builder
-            .unicode(false)
-            .octal(true)
-            .size_limit(PROGRAM_SIZE_MAX)
-            .build()
+        builder.unicode(false).octal(true).size_limit(PROGRAM_SIZE_MAX).build()
     };
     let pattern = translate(pattern);
     // Within the parentheses, `a)(b` would be valid.
@@ -134,10 +124,9 @@ fn translate(mut rest: &str) -> String {
             '\\' => Some(rest.chars().take(2).map(char::len_utf8).sum()),
             '[' if in_class => through(":]").filter(|_| rest.starts_with("[:")),
             // A `]` at the start of a class is literal.
-            '[' => ["[^]", "[^", "[]", "["]
-                .iter()
-                .find(|it| rest.starts_with(**it))
-                .map(|it| it.len()),
+            '[' => {
+                ["[^]", "[^", "[]", "["].iter().find(|it| rest.starts_with(**it)).map(|it| it.len())
+            }
             '{' if !in_class => through("}").filter(|end| is_count(&rest[1..end - 1])),
             '-' if in_class => Some(1).filter(|_| can_start_range),
             '&' | '~' => None,

@@ -65,9 +65,7 @@ impl Coordinator {
             DescribeGroupsResponse::default().with_groups(all.collect())
         };
         let response = self.peek(|groups| describe_all(Ok(groups)));
-        response
-            .await
-            .unwrap_or_else(|code| describe_all(Err(code)))
+        response.await.unwrap_or_else(|code| describe_all(Err(code)))
     }
 
     pub(super) async fn delete_groups(
@@ -78,12 +76,10 @@ impl Coordinator {
         let delete_all = |delete: &mut dyn FnMut(&str) -> Result<(), Code>| {
             let mut seen = BTreeSet::new();
             let results = names.iter().filter(|name| seen.insert(*name)).map(|name| {
-                let result = user
-                    .check_group(Operation::Delete, name)
-                    .and_then(|()| delete(name))
-                    .inspect(|()| {
-                        user.report_change(format_args!("request to delete group {name}"))
-                    });
+                let result =
+                    user.check_group(Operation::Delete, name).and_then(|()| delete(name)).inspect(
+                        |()| user.report_change(format_args!("request to delete group {name}")),
+                    );
                 DeletableGroupResult::default()
                     .with_group_id(text(name))
                     .with_error_code(code(&result))
@@ -108,11 +104,9 @@ fn missing(name: &str, version: i16) -> DescribedGroup {
     let dead = DescribedGroup::default().with_group_state("Dead".into());
     match version {
         ..6 => dead,
-        _ => dead
-            .with_error_code(Code::GroupIdNotFound.code())
-            .with_error_message(Some(
-                format!("there is no group {name:.200} with the classic protocol").into(),
-            )),
+        _ => dead.with_error_code(Code::GroupIdNotFound.code()).with_error_message(Some(
+            format!("there is no group {name:.200} with the classic protocol").into(),
+        )),
     }
 }
 

@@ -37,10 +37,7 @@ impl Coordinator {
     }
 
     fn check_subscribable(&self, user: &User, topic: &str) -> Result<(), Code> {
-        let view = self
-            .cluster
-            .viewed_log(topic)
-            .filter(|_| user.on_view(Operation::Describe));
+        let view = self.cluster.viewed_log(topic).filter(|_| user.on_view(Operation::Describe));
         view.map_or_else(|| user.check_topic(Operation::Describe, topic), |_| Ok(()))
     }
 
@@ -98,8 +95,7 @@ impl Coordinator {
         user.check_group(Operation::Read, &request.group)?;
         // A member that has an epoch is proof of the level, even if this node has yet to learn of it.
         if request.epoch == JOIN && self.cluster.topology().level < Level::V3 {
-            self.log
-                .report(peer, &format!("refused a request: {CAUSE}"));
+            self.log.report(peer, &format!("refused a request: {CAUSE}"));
             return Err(Error::new(Code::UnsupportedVersion, CAUSE));
         }
         for topic in request.names.iter().flatten() {
@@ -199,8 +195,7 @@ impl Coordinator {
             STREAMS_VERSION => "Ringwood has no streams groups; set group.protocol=classic",
             _ => "Ringwood has no share groups; use a consumer group",
         };
-        self.log
-            .report(peer, &format!("refused a request: {cause}"));
+        self.log.report(peer, &format!("refused a request: {cause}"));
         (self.counters.refused_heartbeats).fetch_add(1, Ordering::Relaxed);
         let code = Code::UnsupportedVersion.code();
         if header.version != STREAMS_VERSION {

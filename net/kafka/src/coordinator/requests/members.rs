@@ -75,11 +75,7 @@ impl Coordinator {
         let join = describe_joiner(header, peer, request);
         let (id, protocol_type) = (join.member.clone(), join.protocol_type.clone());
         let delay = self.options.initial_rebalance_delay;
-        let _joining = Joining {
-            groups: &self.groups,
-            group,
-            member: &id,
-        };
+        let _joining = Joining { groups: &self.groups, group, member: &id };
         let run = |it: &mut Groups| it.join(group, &owner(user), join, delay, Instant::now());
         match self.in_rebalance(user, group, run).await {
             Ok(joined) => join_response(joined)
@@ -108,9 +104,8 @@ impl Coordinator {
     }
 
     pub(super) async fn heartbeat(&self, user: &User, caller: &Caller) -> HeartbeatResponse {
-        let result = self.as_member(user, &caller.group, |groups| {
-            groups.heartbeat(caller, Instant::now())
-        });
+        let result =
+            self.as_member(user, &caller.group, |groups| groups.heartbeat(caller, Instant::now()));
         HeartbeatResponse::default().with_error_code(code(&result.await))
     }
 
@@ -140,10 +135,7 @@ impl Coordinator {
 
 /// Chooses an id if the member has none. Clients recognise a static leader by the prefix of its id.
 fn describe_joiner(header: &Header, peer: IpAddr, request: JoinRequest) -> Join {
-    let Identity {
-        mut member,
-        instance,
-    } = request.identity;
+    let Identity { mut member, instance } = request.identity;
     let is_new = member.is_empty();
     if is_new {
         let prefix = instance.as_ref().unwrap_or(&header.client);

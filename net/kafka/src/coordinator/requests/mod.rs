@@ -33,19 +33,14 @@ impl Coordinator {
             }
             Request::SyncGroup(sync) => encode(header, self.sync_group(user, sync).await),
             Request::Heartbeat(caller) => encode(header, self.heartbeat(user, &caller).await),
-            Request::LeaveGroup { group, members } => encode(
-                header,
-                self.leave_group(user, version, &group, &members).await,
-            ),
+            Request::LeaveGroup { group, members } => {
+                encode(header, self.leave_group(user, version, &group, &members).await)
+            }
             Request::OffsetCommit(caller, topics) => {
                 let response = self.commit_offsets(user, version, &caller, topics).await;
                 encode_as(header, version.max(2), response)
             }
-            Request::OffsetFetch {
-                groups,
-                members,
-                needs_stable,
-            } => {
+            Request::OffsetFetch { groups, members, needs_stable } => {
                 let response = self.fetch_offsets(user, version, groups, &members, needs_stable);
                 encode_as(header, version.max(1), response.await)
             }
@@ -55,10 +50,7 @@ impl Coordinator {
             Request::ListGroups { states, types } => {
                 encode(header, self.list_groups(user, &states, &types).await)
             }
-            Request::DescribeGroups {
-                names,
-                wants_operations,
-            } => {
+            Request::DescribeGroups { names, wants_operations } => {
                 let response = self.describe_groups(user, version, &names, wants_operations);
                 encode(header, response.await)
             }
@@ -67,10 +59,7 @@ impl Coordinator {
                 let response = self.consumer_heartbeat(user, header, peer, *request);
                 encode(header, response.await)
             }
-            Request::DescribeConsumers {
-                names,
-                wants_operations,
-            } => {
+            Request::DescribeConsumers { names, wants_operations } => {
                 let response = self.describe_consumers(user, &names, wants_operations);
                 encode(header, response.await)
             }

@@ -38,10 +38,8 @@ impl Coordinator {
         topic: &str,
         index: i32,
     ) -> Result<GroupId, Code> {
-        if let Some(log) = self
-            .cluster
-            .viewed_log(topic)
-            .filter(|_| index == 0 && user.on_view(operation))
+        if let Some(log) =
+            self.cluster.viewed_log(topic).filter(|_| index == 0 && user.on_view(operation))
         {
             return Ok(log);
         }
@@ -154,16 +152,12 @@ impl Coordinator {
         members: &Members,
         needs_stable: bool,
     ) -> OffsetFetchResponse {
-        let fetched = self
-            .read_selections(user, &selections, members, needs_stable)
-            .await;
+        let fetched = self.read_selections(user, &selections, members, needs_stable).await;
         let mut groups = fetched.unwrap_or_else(|code| {
             let failed = |name: &String| {
                 failed_group(
                     name,
-                    user.check_group(Operation::Describe, name)
-                        .err()
-                        .unwrap_or(code),
+                    user.check_group(Operation::Describe, name).err().unwrap_or(code),
                 )
             };
             selections.keys().map(failed).collect()
@@ -195,10 +189,7 @@ impl Coordinator {
             let readable =
                 (selections.iter()).filter(|(name, _)| user.on_group(Operation::Describe, name));
             let size = |(name, selection)| Some(selected_size(groups.offsets(name)?, selection));
-            readable
-                .map(|(name, it)| (name.as_str(), it))
-                .filter_map(size)
-                .sum()
+            readable.map(|(name, it)| (name.as_str(), it)).filter_map(size).sum()
         };
         let size = self.peek(measure).await?;
         let _memory = self.reserve(size).await;
@@ -240,10 +231,7 @@ impl Coordinator {
         let read = |topic: &str, index| {
             let partition = Partition::new(topic, index);
             let stored = offsets.all().get(&partition);
-            match (
-                self.usable_log(user, Operation::Describe, topic, index),
-                stored,
-            ) {
+            match (self.usable_log(user, Operation::Describe, topic, index), stored) {
                 (Ok(_), _) if is_unstable(&partition) => {
                     no_offset(index).with_error_code(Code::UnstableOffsetCommit.code())
                 }
@@ -331,9 +319,7 @@ fn selected_size(offsets: &Offsets, selection: &Selection) -> usize {
 }
 
 fn failed_group(name: &str, code: Code) -> OffsetFetchResponseGroup {
-    OffsetFetchResponseGroup::default()
-        .with_group_id(text(name))
-        .with_error_code(code.code())
+    OffsetFetchResponseGroup::default().with_group_id(text(name)).with_error_code(code.code())
 }
 
 fn fetched_topic(
@@ -347,9 +333,7 @@ fn fetched_topic(
 }
 
 fn no_offset(index: i32) -> OffsetFetchResponsePartitions {
-    OffsetFetchResponsePartitions::default()
-        .with_partition_index(index)
-        .with_committed_offset(-1)
+    OffsetFetchResponsePartitions::default().with_partition_index(index).with_committed_offset(-1)
 }
 
 /// The protocol crate has other types for the same fields.
@@ -362,7 +346,5 @@ fn before_version_8(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopi
             .with_metadata(it.metadata)
             .with_error_code(it.error_code)
     });
-    OffsetFetchResponseTopic::default()
-        .with_name(topic.name)
-        .with_partitions(partitions.collect())
+    OffsetFetchResponseTopic::default().with_name(topic.name).with_partitions(partitions.collect())
 }

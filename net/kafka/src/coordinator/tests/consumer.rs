@@ -12,12 +12,9 @@ use crate::wire::consumer::{
 
 /// The topics `t`, `u` and so on, with these numbers of partitions. Their ids count from 1.
 pub(super) fn topics(revision: u64, counts: &[i32]) -> Topics {
-    let logs = (1..)
-        .zip('t'..)
-        .zip(counts)
-        .flat_map(|((id, name), count)| {
-            (0..*count).map(move |index| (GroupId(id), format!("{name}-{index}")))
-        });
+    let logs = (1..).zip('t'..).zip(counts).flat_map(|((id, name), count)| {
+        (0..*count).map(move |index| (GroupId(id), format!("{name}-{index}")))
+    });
     let logs = Vec::from_iter(logs);
     Topics::new(revision, logs.iter().map(|it| (it.0, it.1.as_str())))
 }
@@ -64,10 +61,7 @@ fn brief(member: &str, epoch: i32) -> Heartbeat {
 }
 
 fn owning(member: &str, epoch: i32, indexes: &[i32]) -> Heartbeat {
-    Heartbeat {
-        owned: Some(of_t(indexes)),
-        ..brief(member, epoch)
-    }
+    Heartbeat { owned: Some(of_t(indexes)), ..brief(member, epoch) }
 }
 
 pub(super) fn joining(member: &str) -> Heartbeat {
@@ -105,10 +99,7 @@ impl Rig {
     }
 
     fn commit_in(&mut self, member: &str, epoch: i32, index: i32) -> Result<(), Code> {
-        let caller = Caller {
-            generation: epoch,
-            ..self.caller(member)
-        };
+        let caller = Caller { generation: epoch, ..self.caller(member) };
         let commits = [(Partition::new("t", index), committed(1, 0))].into();
         self.groups.commit(&self.user, &caller, commits, self.now)
     }
@@ -127,10 +118,7 @@ impl Rig {
 fn a_partition_moves_only_after_its_owner_has_released_it() {
     let mut rig = Rig::with_revocation("a");
     rig.fail_over();
-    assert_eq!(
-        rig.beat(&owning("a", 2, &[0, 1, 2])),
-        Ok((2, Some(vec![0, 1])))
-    );
+    assert_eq!(rig.beat(&owning("a", 2, &[0, 1, 2])), Ok((2, Some(vec![0, 1]))));
     assert_eq!(rig.beat(&brief("b", 3)), Ok((3, None)));
     assert_eq!(rig.commit_in("a", 2, 3), Ok(()));
     assert_eq!(rig.beat(&owning("a", 2, &[0, 1])), Ok((3, None)));
@@ -184,11 +172,7 @@ fn a_static_member_gets_its_partitions_back_and_holds_up_nobody() {
 fn a_pattern_follows_the_topics_that_its_user_may_read() {
     let mut rig = Rig::new();
     for id in ["a", "b"] {
-        let request = Heartbeat {
-            names: None,
-            pattern: Some("[u-z]".into()),
-            ..joining(id)
-        };
+        let request = Heartbeat { names: None, pattern: Some("[u-z]".into()), ..joining(id) };
         assert_eq!(rig.beat(&request).unwrap().1, Some(vec![]));
     }
     let (later, mut given) = (topics(2, &[4, 1, 1, 1]), Vec::new());
@@ -228,10 +212,7 @@ fn a_group_too_large_for_a_record_survives_and_memory_is_limited() {
     let (mut rig, mut count) = (Rig::new(), 0);
     let names = BTreeSet::from_iter((0..30).map(|it| format!("{it:030000}")));
     let refusal = loop {
-        let request = Heartbeat {
-            names: Some(names.clone()),
-            ..joining(&count.to_string())
-        };
+        let request = Heartbeat { names: Some(names.clone()), ..joining(&count.to_string()) };
         match rig.beat(&request) {
             Ok(_) => count += 1,
             Err(code) => break code,
@@ -250,10 +231,7 @@ fn a_group_too_large_for_a_record_survives_and_memory_is_limited() {
 fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
     let mut rig = Rig::new();
     let rejoin = |kept| with_metadata(again("a"), &keeping(&["t".into()].into(), &of_t(kept)));
-    let caller = |rig: &Rig, generation| Caller {
-        generation,
-        ..rig.caller("a")
-    };
+    let caller = |rig: &Rig, generation| Caller { generation, ..rig.caller("a") };
     let sync = |rig: &mut Rig, generation, given: Bytes| {
         let request = SyncRequest {
             caller: caller(rig, generation),
@@ -264,10 +242,7 @@ fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
         decode_assignment(&answer(rig.groups.sync(&None, request, rig.now)).assignment)
             .map(|it| it.0)
     };
-    let mut custom = Join {
-        is_new: true,
-        ..rejoin(&[])
-    };
+    let mut custom = Join { is_new: true, ..rejoin(&[]) };
     custom.profile.protocols[0].name = "custom".into();
     answer(rig.join(custom));
     sync(&mut rig, 1, Bytes::from_static(b"\0\0\0\0\0\0\0\0\0\x01x"));
@@ -281,10 +256,7 @@ fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
     assert_eq!(beat, Err(Code::RebalanceInProgress));
     assert_eq!(rig.commit_in("a", 2, 3), Ok(()));
     assert_eq!(answer(rig.join(rejoin(&[0, 1, 2, 3]))).generation, 3);
-    assert_eq!(
-        sync(&mut rig, 3, Bytes::new()),
-        Some(vec![("t".into(), vec![0, 1])])
-    );
+    assert_eq!(sync(&mut rig, 3, Bytes::new()), Some(vec![("t".into(), vec![0, 1])]));
     assert_eq!(rig.beat(&brief("b", 3)), Ok((3, None)));
     assert_eq!(answer(rig.join(rejoin(&[0, 1]))).generation, 4);
     assert_eq!(rig.beat(&brief("b", 3)), Ok((4, Some(vec![2, 3]))));
@@ -295,10 +267,7 @@ fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
     rig.beat(&joining("b")).unwrap();
     rig.beat(&brief("b", LEAVE)).unwrap();
     rig.fail_over();
-    assert_eq!(
-        rig.membership().status(),
-        ("classic", "PreparingRebalance".into())
-    );
+    assert_eq!(rig.membership().status(), ("classic", "PreparingRebalance".into()));
     assert_eq!(rig.commit_in("a", 4, 0), Ok(()));
     let joined = answer(rig.join(rejoin(&[0, 1])));
     assert_eq!((joined.generation, &*joined.leader), (6, "a"));
@@ -333,12 +302,6 @@ fn a_member_that_joins_with_other_topics_gets_none_of_its_former_ones() {
             beat(brief(old, PARK));
         }
         let names = Some(["u".into()].into());
-        assert_eq!(
-            beat(Heartbeat {
-                names,
-                ..joining(new)
-            }),
-            Some(vec![])
-        );
+        assert_eq!(beat(Heartbeat { names, ..joining(new) }), Some(vec![]));
     }
 }

@@ -17,10 +17,7 @@ fn ten_thousand_groups_fit_one_user_and_survive_a_snapshot_and_a_failover() {
     rig.fail_over();
     assert!(rig.first_offset > 0);
     assert_eq!(rig.groups.by_name.len(), 10_000);
-    assert_eq!(
-        (rig.heartbeat("a"), rig.offset("orders")),
-        (Ok(()), Some(9999))
-    );
+    assert_eq!((rig.heartbeat("a"), rig.offset("orders")), (Ok(()), Some(9999)));
 }
 
 #[test]

@@ -79,10 +79,7 @@ fn first(member: &str) -> Join {
 }
 
 fn again(member: &str) -> Join {
-    Join {
-        is_new: false,
-        ..first(member)
-    }
+    Join { is_new: false, ..first(member) }
 }
 
 fn with_metadata(mut join: Join, metadata: &Bytes) -> Join {
@@ -135,9 +132,7 @@ impl Rig {
     fn form(&mut self, joins: Vec<Join>) {
         let ids: Vec<String> = joins.iter().map(|it| it.member.clone()).collect();
         self.initial_delay = Duration::from_secs(1);
-        joins
-            .into_iter()
-            .for_each(|it| drop(self.join(it).unwrap()));
+        joins.into_iter().for_each(|it| drop(self.join(it).unwrap()));
         self.initial_delay = Duration::ZERO;
         self.pass(2);
         ids.iter().for_each(|id| drop(answer(self.sync(id))));
@@ -169,11 +164,7 @@ impl Rig {
 
     /// A leader gives each member its own id as its assignment.
     fn sync(&mut self, member: &str) -> Result<Reply<Synced>, Code> {
-        let group = self
-            .groups
-            .by_name
-            .get(&self.group)
-            .map(|it| &it.membership);
+        let group = self.groups.by_name.get(&self.group).map(|it| &it.membership);
         let led = group.filter(|it| it.leader == member);
         let ids = led.iter().flat_map(|it| it.members.keys());
         let request = SyncRequest {
@@ -203,12 +194,7 @@ impl Rig {
         value: &Committed,
     ) -> Result<(), Code> {
         let commits = (0..count).map(|index| (Partition::new(topic, index), value.clone()));
-        (self.groups).commit(
-            &self.user,
-            &self.caller(member),
-            commits.collect(),
-            self.now,
-        )
+        (self.groups).commit(&self.user, &self.caller(member), commits.collect(), self.now)
     }
 
     fn offset(&self, topic: &str) -> Option<i64> {

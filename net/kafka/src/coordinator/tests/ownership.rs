@@ -101,9 +101,7 @@ fn assert_subscribed<'a>(
     names: &BTreeSet<String>,
     parts: impl IntoIterator<Item = &'a Part>,
 ) {
-    let left = parts
-        .into_iter()
-        .find(|it| !names.contains(&topic_name(it.0)));
+    let left = parts.into_iter().find(|it| !names.contains(&topic_name(it.0)));
     assert_eq!(left, None, "{id} subscribes to {names:?}");
 }
 
@@ -148,19 +146,12 @@ impl World {
             true => [Kind::Eager, Kind::Cooperative][self.rng.usize(..2)],
             false => Kind::Consumer,
         };
-        let new = Client {
-            kind,
-            id: self.new_id(at),
-            names: self.random_names(),
-            ..Client::default()
-        };
+        let new =
+            Client { kind, id: self.new_id(at), names: self.random_names(), ..Client::default() };
         let old = std::mem::replace(&mut self.clients[at], new);
         if self.rng.u8(..3) > 0 && old.kind == Kind::Consumer {
             let epoch = instance(&old.id).map_or(LEAVE, |_| PARK);
-            let request = Heartbeat {
-                epoch,
-                ..joining(&old.id)
-            };
+            let request = Heartbeat { epoch, ..joining(&old.id) };
             self.post((old.id, self.step, Message::Request(request)));
         } else if self.rng.bool() && instance(&old.id).is_none() {
             let _ = self.rig.leave(&old.id, None);
@@ -175,18 +166,10 @@ impl World {
         if let Message::Request(request) = &letter.2
             && self.is_faulty(150)
         {
-            let copy = (
-                letter.0.clone(),
-                letter.1,
-                Message::Request(request.clone()),
-            );
+            let copy = (letter.0.clone(), letter.1, Message::Request(request.clone()));
             self.network.push((self.step + self.rng.u64(..60), copy));
         }
-        let delay = if self.is_faulty(100) {
-            self.rng.u64(..30)
-        } else {
-            0
-        };
+        let delay = if self.is_faulty(100) { self.rng.u64(..30) } else { 0 };
         if !self.is_faulty(80) {
             self.network.push((self.step + delay, letter));
         }
@@ -221,11 +204,7 @@ impl World {
 
     fn run_consumer(&mut self, at: usize) {
         let (client, step) = (&mut self.clients[at], self.step);
-        if client
-            .sent_at
-            .take_if(|at| step >= *at + REQUEST_TIMEOUT)
-            .is_some()
-        {
+        if client.sent_at.take_if(|at| step >= *at + REQUEST_TIMEOUT).is_some() {
             client.reported = None;
         }
         let has_news = client.reported.as_ref() != Some(&client.reading);
@@ -250,11 +229,7 @@ impl World {
     /// it believes only the members of the highest generation.
     fn lead(&self, joined: &Joined) -> BTreeMap<String, Bytes> {
         let generation = |it: &Bytes| i32::from_be_bytes(*it.last_chunk().unwrap());
-        let highest = joined
-            .members
-            .iter()
-            .map(|it| generation(&it.metadata))
-            .max();
+        let highest = joined.members.iter().map(|it| generation(&it.metadata)).max();
         let members = Vec::from_iter(joined.members.iter().map(|it| {
             let (names, mut kept) = subscription(&it.metadata).unwrap();
             kept.retain(|_| Some(generation(&it.metadata)) == highest);
@@ -287,10 +262,7 @@ impl World {
                 }
                 let is_new = client.epoch == JOIN;
                 client.id = if is_new { new_id } else { client.id };
-                let join = Join {
-                    is_new,
-                    ..offering(&client.id, &["cooperative-sticky"])
-                };
+                let join = Join { is_new, ..offering(&client.id, &["cooperative-sticky"]) };
                 let kept = keeping(&client.names, &client.reading);
                 let metadata = [&kept[..], &client.synced_in.to_be_bytes()].concat();
                 let join = with_metadata(join, &metadata.into());
@@ -376,9 +348,7 @@ impl World {
             self.counts[topic] += 1;
             self.topics = topics(self.step, &self.counts);
             // Classic members see it in their metadata.
-            self.clients
-                .iter_mut()
-                .for_each(|it| it.phase = Phase::MustJoin);
+            self.clients.iter_mut().for_each(|it| it.phase = Phase::MustJoin);
         }
         if self.is_faulty(5) {
             self.classic_percent = [0, 0, 50, 100][self.rng.usize(..4)];
@@ -433,27 +403,15 @@ impl World {
         for client in &self.clients {
             for part in &client.reading {
                 let other = readers.insert(*part, &client.id);
-                assert_eq!(
-                    other, None,
-                    "step {}: {} reads {part:?} too",
-                    self.step, client.id
-                );
+                assert_eq!(other, None, "step {}: {} reads {part:?} too", self.step, client.id);
             }
         }
         let Some(group) = self.rig.groups.by_name.get("g") else {
             return;
         };
-        let members = group
-            .membership
-            .consumers
-            .iter()
-            .flat_map(|it| it.members.values());
+        let members = group.membership.consumers.iter().flat_map(|it| it.members.values());
         let mut owned = Parts::new();
-        assert!(
-            members
-                .flat_map(|it| it.owned())
-                .all(|it| owned.insert(*it))
-        );
+        assert!(members.flat_map(|it| it.owned()).all(|it| owned.insert(*it)));
         let has_moved =
             |it: &mut (Caller, Part)| readers.get(&it.1).is_some_and(|id| **id != it.0.member);
         for (caller, part) in self.former.extract_if(.., has_moved) {
@@ -471,11 +429,8 @@ impl World {
     }
 
     fn is_settled(&self) -> bool {
-        let is_wanted = |part: &Part| {
-            self.clients
-                .iter()
-                .any(|it| it.names.contains(&topic_name(part.0)))
-        };
+        let is_wanted =
+            |part: &Part| self.clients.iter().any(|it| it.names.contains(&topic_name(part.0)));
         let read = self.clients.iter().flat_map(|it| {
             (it.reading.iter().copied()).filter(|part| it.names.contains(&topic_name(part.0)))
         });
@@ -519,11 +474,7 @@ fn no_partition_has_two_readers_under_faults() {
         let mut was_upgraded = None;
         while world.step <= FAULTY_STEPS + 2 * SESSION || !world.is_settled() {
             world.advance();
-            assert!(
-                world.step < FAULTY_STEPS + 10 * SESSION,
-                "{:#?}",
-                world.rig.membership()
-            );
+            assert!(world.step < FAULTY_STEPS + 10 * SESSION, "{:#?}", world.rig.membership());
             let group = world.rig.groups.by_name.get("g").map(|it| &it.membership);
             let is_upgraded =
                 (group.filter(|it| it.has_members())).map(|it| it.consumers.is_some());
@@ -533,8 +484,5 @@ fn no_partition_has_two_readers_under_faults() {
             was_upgraded = is_upgraded;
         }
     }
-    assert!(
-        migrations.iter().all(|it| *it > count / 4),
-        "{migrations:?}"
-    );
+    assert!(migrations.iter().all(|it| *it > count / 4), "{migrations:?}");
 }

@@ -3,10 +3,7 @@
 use super::*;
 
 fn unconfirmed(member: &str) -> Join {
-    Join {
-        confirms_id: true,
-        ..first(member)
-    }
+    Join { confirms_id: true, ..first(member) }
 }
 
 #[test]
@@ -14,10 +11,7 @@ fn only_an_id_that_the_coordinator_still_knows_can_join() {
     let mut rig = Rig::new();
     assert_eq!(rig.join(again("a")).unwrap_err(), Code::UnknownMemberId);
     for id in ["a", "b"] {
-        assert_eq!(
-            rig.join(unconfirmed(id)).unwrap_err(),
-            Code::MemberIdRequired
-        );
+        assert_eq!(rig.join(unconfirmed(id)).unwrap_err(), Code::MemberIdRequired);
     }
     // The rebalance waits for the other pending id until it expires.
     let mut reply = rig.join(again("a")).unwrap();
@@ -30,10 +24,7 @@ fn only_an_id_that_the_coordinator_still_knows_can_join() {
     rig.pass(SESSION_SECONDS);
     assert_eq!(rig.membership().state, State::Empty);
     assert_eq!(rig.join(again("a")).unwrap_err(), Code::UnknownMemberId);
-    assert_eq!(
-        rig.commit("a", "t", 1, &committed(1, 0)),
-        Err(Code::UnknownMemberId)
-    );
+    assert_eq!(rig.commit("a", "t", 1, &committed(1, 0)), Err(Code::UnknownMemberId));
 }
 
 #[test]
@@ -78,10 +69,7 @@ fn a_static_member_restarts_without_a_rebalance_and_fences_its_old_id() {
     assert!(follower.members.is_empty() && !follower.skips_assignment);
     let leader = answer(rig.join(first("a-2")));
     assert!(leader.leader == "a-2" && leader.members.len() == 2 && leader.skips_assignment);
-    let old_client = answer(rig.join(Join {
-        can_skip_assignment: false,
-        ..first("a-3")
-    }));
+    let old_client = answer(rig.join(Join { can_skip_assignment: false, ..first("a-3") }));
     assert!(old_client.leader == "a-2" && old_client.members.is_empty());
 
     rig.fail_over();
@@ -164,10 +152,7 @@ fn offsets_can_be_deleted_unless_a_member_may_use_them() {
     assert_eq!(delete(&mut rig), Ok(vec![subscribed, subscribed]));
 
     rig.leave("a", None).unwrap();
-    answer(rig.join(Join {
-        protocol_type: "connect".into(),
-        ..first("b")
-    }));
+    answer(rig.join(Join { protocol_type: "connect".into(), ..first("b") }));
     assert_eq!(delete(&mut rig), Err(Code::NonEmptyGroup));
 }
 

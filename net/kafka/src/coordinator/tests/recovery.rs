@@ -24,9 +24,7 @@ fn released_records_load_and_are_written_back_unchanged() {
     assert_eq!(answer(rig.sync("a-1")).assignment, "ok");
     rig.groups.backlog.add_members("g");
     rig.write_all();
-    rig.groups
-        .backlog
-        .add_offsets("g", [&Partition::new("t", 0)]);
+    rig.groups.backlog.add_offsets("g", [&Partition::new("t", 0)]);
     rig.write_all();
     assert_eq!(rig.log[4..], rig.log[1..3]);
 }
@@ -88,14 +86,7 @@ fn a_group_of_several_records_is_replaced_whole_or_not_at_all() {
     let after = rig.durable_state();
     let batch = rig.groups.backlog.take_batch(&rig.groups.by_name);
     assert_eq!(batch.len(), 3);
-    for written in [
-        &[0][..],
-        &[0, 1],
-        &[0, 2],
-        &[1, 2],
-        &[0, 1, 2],
-        &[0, 0, 1, 2],
-    ] {
+    for written in [&[0][..], &[0, 1], &[0, 2], &[1, 2], &[0, 1, 2], &[0, 0, 1, 2]] {
         rig.log.clone_from(&log);
         rig.log.extend(written.iter().map(|at| batch[*at].clone()));
         rig.reload();
@@ -107,17 +98,11 @@ fn a_group_of_several_records_is_replaced_whole_or_not_at_all() {
 
 fn random_request(rig: &mut Rig, random: &mut fastrand::Rng, step: usize) {
     let membership = rig.groups.by_name.get(&rig.group).map(|it| &it.membership);
-    let ids = membership
-        .iter()
-        .flat_map(|it| it.members.keys().chain(it.pending.keys()));
-    let id = &random
-        .choice(Vec::from_iter(ids.cloned()))
-        .unwrap_or_default();
+    let ids = membership.iter().flat_map(|it| it.members.keys().chain(it.pending.keys()));
+    let id = &random.choice(Vec::from_iter(ids.cloned())).unwrap_or_default();
     let topic = ["t", "u"][random.usize(..2)];
     let _ = match random.u8(..16) {
-        0 => rig
-            .join(first(&format!("s{}-{step}", random.u8(..2))))
-            .map(drop),
+        0 => rig.join(first(&format!("s{}-{step}", random.u8(..2)))).map(drop),
         1 => {
             let mut join = offering(&format!("d{step}"), &["sticky", "range"]);
             join.confirms_id = random.bool();
@@ -186,9 +171,7 @@ fn the_log_gives_the_state_in_memory_whenever_a_coordinator_fails() {
         trimmed_count += usize::from(rig.first_offset > 0);
         rig.pass(3 * REBALANCE_SECONDS);
         for name in Vec::from_iter(rig.groups.by_name.keys().cloned()) {
-            rig.groups
-                .delete(&name, rig.now)
-                .expect("every member has expired");
+            rig.groups.delete(&name, rig.now).expect("every member has expired");
         }
         rig.write_all();
         assert_eq!(rig.groups.size(), 0);

@@ -42,10 +42,7 @@ fn a_monitor_that_reads_every_record_has_the_offsets_of_the_coordinator() {
                 4 => rig.fail_over(),
                 5..8 => rig.write_all(),
                 _ => {
-                    let value = Committed {
-                        log,
-                        ..committed(step, 0)
-                    };
+                    let value = Committed { log, ..committed(step, 0) };
                     rig.commit("", &topic, random.i32(1..70), &value).unwrap();
                 }
             }

@@ -84,10 +84,7 @@ impl Coordinator {
         let abort: Abort = (log, marker.producer, open.first_offset);
         let holder = serde_json::to_string(&abort).expect("plain data");
         let ended = timeout(ABORT_TIMEOUT, async {
-            let lease = self
-                .cluster
-                .client()
-                .campaign(ABORT_LEASE, &holder, ABORT_TIMEOUT);
+            let lease = self.cluster.client().campaign(ABORT_LEASE, &holder, ABORT_TIMEOUT);
             let _lease = lease.await.map_err(|_| Code::BrokerNotAvailable)?;
             while (self.open_transactions(topic, index).await?.1).contains(&open) {
                 sleep(RETRY_PAUSE).await;
@@ -109,10 +106,7 @@ impl Coordinator {
     async fn abort_orphans(&self) {
         let losses = |topology: &Topology| {
             let cuts = topology.logs.values().flat_map(|it| &it.restores);
-            (
-                era_of(topology.revision),
-                cuts.filter(|it| it.term > 0).count(),
-            )
+            (era_of(topology.revision), cuts.filter(|it| it.term > 0).count())
         };
         let mut updates = self.cluster.watch_topology();
         loop {
@@ -154,32 +148,13 @@ impl Coordinator {
     /// A partition is stored with its transaction before it is opened, so one that is not stored has ended
     /// meanwhile, or never will.
     async fn abort_orphans_in(&self, log: GroupId, name: &str) -> Option<()> {
-        for open in self
-            .cluster
-            .client()
-            .ends(log)
-            .await
-            .ok()?
-            .open
-            .unwrap_or_default()
-        {
+        for open in self.cluster.client().ends(log).await.ok()?.open.unwrap_or_default() {
             let (id, epoch) = (open.producer.cast_signed(), open.epoch as i16);
             let find = |it: &Groups| it.transactions.find(log, Producer { id, epoch });
             if self.peek(find).await.ok()?.is_none()
-                && self
-                    .cluster
-                    .client()
-                    .ends(log)
-                    .await
-                    .ok()?
-                    .open?
-                    .contains(&open)
+                && self.cluster.client().ends(log).await.ok()?.open?.contains(&open)
             {
-                self.cluster
-                    .client()
-                    .abort_transaction(log, open)
-                    .await
-                    .ok()?;
+                self.cluster.client().abort_transaction(log, open).await.ok()?;
                 self.log.warn(format_args!(
                     "{name}: aborted the transaction at offset {}, whose end was lost in a recovery, or with records of {LOG}",
                     open.first_offset
@@ -210,21 +185,11 @@ impl Coordinator {
         } else {
             // The coordinator's log has been lost, or the transaction has ended and nothing happens.
             let (producer, epoch) = producer.in_log();
-            let open = OpenTransaction {
-                producer,
-                epoch,
-                first_offset,
-            };
-            self.cluster
-                .client()
-                .abort_transaction(log, open)
-                .await
-                .ok()?;
+            let open = OpenTransaction { producer, epoch, first_offset };
+            self.cluster.client().abort_transaction(log, open).await.ok()?;
             format!("producer {producer}")
         };
-        self.log.inform(format_args!(
-            "an administrator aborts the transaction of {subject}"
-        ));
+        self.log.inform(format_args!("an administrator aborts the transaction of {subject}"));
         Some(())
     }
 }

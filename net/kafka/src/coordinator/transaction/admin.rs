@@ -106,9 +106,7 @@ impl Coordinator {
             }
         }
         let topics = partitions.into_iter().map(|(topic, indexes)| {
-            TopicData::default()
-                .with_topic(text(&topic))
-                .with_partitions(Vec::from_iter(indexes))
+            TopicData::default().with_topic(text(&topic)).with_partitions(Vec::from_iter(indexes))
         });
         Described::default()
             .with_transaction_state(format!("{:?}", transaction.state).into())
@@ -131,11 +129,7 @@ impl Coordinator {
         if self.cluster.planner().is_at_level_1 {
             return Ok((log, Vec::new()));
         }
-        match self
-            .cluster
-            .unless_leaderless(&name, Box::pin(partition.ends()))
-            .await
-        {
+        match self.cluster.unless_leaderless(&name, Box::pin(partition.ends())).await {
             Some(Ok(ends)) => Ok((log, ends.open.unwrap_or_default())),
             Some(Err(FetchError::UnknownLog)) => Err(Code::UnknownTopicOrPartition),
             _ => Err(Code::NotLeaderOrFollower),

@@ -59,14 +59,10 @@ impl Coordinator {
                 let add = async {
                     user.check_transactional_id(Operation::Write, &sender.id)?;
                     user.check_group(Operation::Read, &group)?;
-                    self.add_logs(&sender, Some(user.connection), &BTreeSet::new())
-                        .await
+                    self.add_logs(&sender, Some(user.connection), &BTreeSet::new()).await
                 };
                 let code = error_code(add.await, version >= 2)?;
-                encode(
-                    header,
-                    AddOffsetsToTxnResponse::default().with_error_code(code),
-                )
+                encode(header, AddOffsetsToTxnResponse::default().with_error_code(code))
             }
             Request::CommitOffsets(sender, caller, topics) => {
                 let response = self.add_offsets(user, version, &sender, &caller, topics);
@@ -101,8 +97,7 @@ impl Coordinator {
         if !self.cluster.planner().is_at_level_1 {
             return Ok(());
         }
-        self.log
-            .report(peer, &format!("refused a request: {CAUSE}"));
+        self.log.report(peer, &format!("refused a request: {CAUSE}"));
         Err(Error::new(Code::TransactionalIdAuthorizationFailed, CAUSE))
     }
 
@@ -146,11 +141,7 @@ impl Coordinator {
         match result {
             Err(code) => self.confirm(Err(code)).await,
             // The topic may exist again, with other logs.
-            Ok(())
-                if logs
-                    .iter()
-                    .any(|log| self.cluster.topology().is_deleted(*log)) =>
-            {
+            Ok(()) if logs.iter().any(|log| self.cluster.topology().is_deleted(*log)) => {
                 self.cluster.refresh().await;
                 Err(Code::UnknownTopicOrPartition)
             }
@@ -263,10 +254,7 @@ impl Coordinator {
     ) -> Result<Producer, Code> {
         user.check_transactional_id(Operation::Write, &sender.id)?;
         let renews = version >= KIP_890_VERSION && self.cluster.topology().level >= Level::V3;
-        let renewal = renews.then(|| Renewal {
-            new_id: new_producer_id(),
-            origin: self.origin(),
-        });
+        let renewal = renews.then(|| Renewal { new_id: new_producer_id(), origin: self.origin() });
         let end = |it: &mut Groups| match renewal {
             Some(renewal) => it.end_and_renew(sender, commits, renewal, self.now()),
             None => (it.end_transaction(sender, user.connection, commits, self.now()))

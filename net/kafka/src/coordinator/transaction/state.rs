@@ -106,10 +106,7 @@ fn successor(Producer { id, epoch }: Producer, new_id: i64) -> Producer {
 impl Transaction {
     pub(super) fn new(init: &Init) -> Self {
         Self {
-            producer: Producer {
-                id: init.new_id,
-                epoch: 0,
-            },
+            producer: Producer { id: init.new_id, epoch: 0 },
             next: None,
             state: State::Empty,
             timeout: init.timeout,
@@ -260,9 +257,7 @@ impl Transaction {
         let is_own = producer == self.producer;
         if let Some(next) = self.next.filter(|_| is_own) {
             let has_committed = matches!(self.state, State::PrepareCommit | State::CompleteCommit);
-            return (commits == has_committed)
-                .then_some(next)
-                .ok_or(Code::InvalidTxnState);
+            return (commits == has_committed).then_some(next).ok_or(Code::InvalidTxnState);
         }
         if commits && self.committed == Some(producer) {
             // It has been replaced, and stays fenced.

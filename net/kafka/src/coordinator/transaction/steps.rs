@@ -15,9 +15,7 @@ use crate::coordinator::Coordinator;
 impl Coordinator {
     /// Runs for as long as this listener coordinates under `token`.
     pub(in crate::coordinator) async fn send_steps(&self, token: u64) {
-        let Coordinator {
-            groups, stepping, ..
-        } = self;
+        let Coordinator { groups, stepping, .. } = self;
         let mut running = FuturesUnordered::new();
         loop {
             let steps = std::mem::take(&mut groups.borrow_mut().transactions.steps);

@@ -344,9 +344,7 @@ impl Groups {
         now: Millis,
     ) -> Result<(), Code> {
         let is_member = match self.by_name.get(&caller.group) {
-            Some(group) => group
-                .membership
-                .check_transactional_commit(caller, commits.keys()),
+            Some(group) => group.membership.check_transactional_commit(caller, commits.keys()),
             None if caller.group.len() > NAME_SIZE_MAX => Err(Code::InvalidGroupId),
             None if caller.generation >= 0 => Err(Code::IllegalGeneration),
             None => Ok(()),
@@ -388,8 +386,7 @@ impl Groups {
             (new != *old).then(|| (id.clone(), new))
         });
         for (id, new) in Vec::from_iter(changed) {
-            self.backlog
-                .add_record(record::transaction(&id, Some(&new)));
+            self.backlog.add_record(record::transaction(&id, Some(&new)));
             self.restore_transaction(&id, Some(new));
         }
     }
@@ -438,11 +435,7 @@ impl Groups {
         }
         let others = (self.transactions.after(None)).filter(|(_, it)| it.origin != origin);
         for id in Vec::from_iter(others.map(|(id, _)| id.to_owned())) {
-            let mut it = self
-                .transactions
-                .get(&id)
-                .expect("it is listed")
-                .into_owned();
+            let mut it = self.transactions.get(&id).expect("it is listed").into_owned();
             it.retire();
             self.restore_transaction(&id, Some(it));
         }
@@ -529,18 +522,11 @@ impl Groups {
     ) -> Vec<String> {
         let (mut due, latest) = (Vec::new(), dates.latest.cast_signed());
         for (id, it) in &mut self.transactions.unfinished {
-            if it
-                .started_at
-                .is_some_and(|at| dates.is_future(at.cast_unsigned()))
-            {
+            if it.started_at.is_some_and(|at| dates.is_future(at.cast_unsigned())) {
                 it.started_at = Some(latest);
             }
             // Readers wait for the transaction, so it also ends while the clocks disagree.
-            let progress = self
-                .transactions
-                .active
-                .get_mut(id)
-                .expect("it is unfinished");
+            let progress = self.transactions.active.get_mut(id).expect("it is unfinished");
             let watched = now - *progress.watched_since.get_or_insert(now);
             let deadline = it.started_at.map(|at| at + Millis::from(it.timeout));
             let is_late = deadline <= Some(dates.earliest.cast_signed())

@@ -219,10 +219,7 @@ impl<'a> Login<'a> {
             let slot = gate.connections.charge(&user.owner, 1);
             Ok((user.with_alias(alias), slot))
         };
-        self.admitted
-            .as_ref()
-            .map(drop)
-            .map_err(|cause| Refusal::Temporary(cause))
+        self.admitted.as_ref().map(drop).map_err(|cause| Refusal::Temporary(cause))
     }
 
     fn password_failure(&self) -> &'static str {
@@ -249,11 +246,7 @@ impl<'a> Login<'a> {
     pub(crate) fn user(&self) -> Option<&User> {
         let cause = match &self.admitted {
             // As in Kafka, an idle connection stays open, so that its client can still log in again.
-            Ok(_)
-                if self
-                    .expires_at
-                    .is_some_and(|it| it + self.held <= Instant::now()) =>
-            {
+            Ok(_) if self.expires_at.is_some_and(|it| it + self.held <= Instant::now()) => {
                 (self.gate.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
@@ -270,9 +263,7 @@ impl<'a> Login<'a> {
     fn report_login(&self, method: Method) {
         self.is_under_way.set(false);
         let what = format_args!("{} on the listener {}", method.name(), self.port.name);
-        self.gate
-            .security
-            .audit(Kind::Login, &actor(self.claimed.as_ref(), self.peer), what);
+        self.gate.security.audit(Kind::Login, &actor(self.claimed.as_ref(), self.peer), what);
     }
 
     pub(crate) fn report(&self, cause: &str) {
@@ -280,12 +271,8 @@ impl<'a> Login<'a> {
             true => Kind::FailedLogin,
             false => Kind::Denial,
         };
-        self.gate
-            .security
-            .audit(kind, &actor(self.claimed.as_ref(), self.peer), cause);
-        self.gate
-            .security
-            .report_refusal("Kafka client", self.peer, cause);
+        self.gate.security.audit(kind, &actor(self.claimed.as_ref(), self.peer), cause);
+        self.gate.security.report_refusal("Kafka client", self.peer, cause);
     }
 
     /// Whether its next request must carry a token.
@@ -367,10 +354,7 @@ impl<'a> Login<'a> {
     /// Returns the server's next message.
     async fn authenticate(&mut self, step: Step, message: &[u8]) -> Result<String, Refusal> {
         self.gate.security.await_policy().await;
-        let (policy, secret) = (
-            self.gate.security.policy(),
-            self.gate.security.decoy_secret(),
-        );
+        let (policy, secret) = (self.gate.security.policy(), self.gate.security.decoy_secret());
         let verifier_of = |it: Mechanism, user: &str| policy.verifier(user, it.name).cloned();
         match step {
             Step::Scram(mechanism) => {

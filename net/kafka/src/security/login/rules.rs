@@ -43,10 +43,9 @@ impl Asker {
                 Err((Code::IllegalSaslState, "it began a second SASL exchange"))
             }
             // Version 0 continues outside the Kafka protocol.
-            _ if version == 0 => Err((
-                Code::UnsupportedVersion,
-                "its SASL handshake is from before Kafka 1.0",
-            )),
+            _ if version == 0 => {
+                Err((Code::UnsupportedVersion, "its SASL handshake is from before Kafka 1.0"))
+            }
             Some(method) if self.may_use(method) => Ok(()),
             Some(_) if !self.is_encrypted => unsupported("its SASL mechanism needs TLS"),
             Some(_) if self.is_renewal => unsupported("it changed its SASL mechanism"),
@@ -96,18 +95,8 @@ mod tests {
             ("tls", 1, plain, None),
             ("tls", 1, oauth, unsupported("does not accept")),
             ("tls", 1, None, unsupported("does not accept")),
-            (
-                "tls",
-                0,
-                plain,
-                Some((Code::UnsupportedVersion, "Kafka 1.0")),
-            ),
-            (
-                "tls begun",
-                1,
-                plain,
-                Some((Code::IllegalSaslState, "second")),
-            ),
+            ("tls", 0, plain, Some((Code::UnsupportedVersion, "Kafka 1.0"))),
+            ("tls begun", 1, plain, Some((Code::IllegalSaslState, "second"))),
             ("tls provider begun token", 1, oauth, None),
             ("tls provider begun token", 1, scram, unsupported("changed")),
         ] {
@@ -125,9 +114,6 @@ mod tests {
         let causes =
             [(false, false), (true, false), (true, true)].map(|it| password_failure(it.0, it.1));
         assert!(causes[0] != causes[1] && causes[1] != causes[2]);
-        assert_eq!(
-            causes.map(|it| told(it.into())),
-            [Some("wrong user name or password"); 3]
-        );
+        assert_eq!(causes.map(|it| told(it.into())), [Some("wrong user name or password"); 3]);
     }
 }

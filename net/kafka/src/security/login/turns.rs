@@ -27,10 +27,7 @@ pub(crate) fn source(peer: IpAddr) -> IpAddr {
 
 impl Default for Turns {
     fn default() -> Self {
-        Self {
-            worker: Arc::new(Semaphore::new(1)),
-            sources: Mutex::default(),
-        }
+        Self { worker: Arc::new(Semaphore::new(1)), sources: Mutex::default() }
     }
 }
 

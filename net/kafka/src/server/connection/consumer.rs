@@ -85,11 +85,8 @@ impl<'a> Consumer<'a> {
             if request.wait > SHORT_WAIT && !broker.budget.allows_waiting(charge) {
                 deadline = deadline.min(now + SHORT_WAIT);
             }
-            let due = Fetch {
-                wait: deadline.saturating_duration_since(now),
-                topics,
-                ..request.clone()
-            };
+            let due =
+                Fetch { wait: deadline.saturating_duration_since(now), topics, ..request.clone() };
             let alarm = session.as_ref().and_then(|it| it.alarm());
             fetched = fetch_with_view(&mut self.fetcher, user, due, alarm, &mut records).await;
             let Some(session) = &mut session else { break };
@@ -129,14 +126,9 @@ impl<'a> Consumer<'a> {
             return Some(told);
         }
         self.session = None;
-        let (pool, mut session) = (
-            &self.broker.budget.sessions,
-            Session::open(IMPLICIT, request),
-        );
+        let (pool, mut session) = (&self.broker.budget.sessions, Session::open(IMPLICIT, request));
         let charge = pool.charge(&user.owner, session.memory_size());
-        let told = session
-            .compare(request)
-            .filter(|_| pool.is_half_free(&user.owner))?;
+        let told = session.compare(request).filter(|_| pool.is_half_free(&user.owner))?;
         self.session = Some((session, charge));
         (self.broker.counters.implicit_sessions).fetch_add(1, Ordering::Relaxed);
         Some(told)

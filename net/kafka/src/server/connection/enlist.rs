@@ -72,22 +72,17 @@ impl Enlisted {
             return Ok(());
         };
         let call = Call::AddLogs(Sender { id, producer }, logs.clone()).encode();
-        let result = (broker
-            .cluster
-            .within(CALL_TIMEOUT, broker.call_coordinator(call)))
-        .await;
-        result
-            .unwrap_or(Err(Code::RequestTimedOut))
-            .map_err(|code| {
-                broker.cluster.survey().refresh();
-                match code {
-                    Code::ProducerFenced => Code::InvalidProducerEpoch,
-                    // Every producer retries after this one.
-                    Code::ConcurrentTransactions => Code::NotEnoughReplicas,
-                    code if code.is_retriable() => Code::NotEnoughReplicas,
-                    code => code,
-                }
-            })?;
+        let result = (broker.cluster.within(CALL_TIMEOUT, broker.call_coordinator(call))).await;
+        result.unwrap_or(Err(Code::RequestTimedOut)).map_err(|code| {
+            broker.cluster.survey().refresh();
+            match code {
+                Code::ProducerFenced => Code::InvalidProducerEpoch,
+                // Every producer retries after this one.
+                Code::ConcurrentTransactions => Code::NotEnoughReplicas,
+                code if code.is_retriable() => Code::NotEnoughReplicas,
+                code => code,
+            }
+        })?;
         (broker.counters.added_partitions).fetch_add(logs.len() as u64, Ordering::Relaxed);
         self.logs.extend(logs);
         Ok(())
@@ -109,12 +104,7 @@ impl Broker {
         loop {
             let answer = match node {
                 Some(node) if node == self.cluster.node() => self.route_call(call.clone()).await,
-                Some(node) => self
-                    .cluster
-                    .client()
-                    .call_listener(node, call.clone())
-                    .await
-                    .ok(),
+                Some(node) => self.cluster.client().call_listener(node, call.clone()).await.ok(),
                 None => None,
             };
             match answer.as_ref().map(decode_answer) {

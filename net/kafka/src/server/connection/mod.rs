@@ -117,11 +117,7 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     let (security, mut first) = (broker.gate.security(), [0]);
     let config = login.port.server_config(security);
     if config.is_some() {
-        stream
-            .peek(&mut first)
-            .await
-            .ok()
-            .filter(|count| *count > 0)?;
+        stream.peek(&mut first).await.ok().filter(|count| *count > 0)?;
     }
     let (reader, writer) = stream.split();
     let incoming = &Incoming(reader.into());
@@ -195,9 +191,7 @@ async fn serve_requests(
 impl Connection<'_> {
     /// Logs why the connection is closed.
     fn refuse<T>(&self, cause: &str) -> Option<T> {
-        self.broker
-            .log
-            .report(self.peer, &format!("closed the connection: {cause}"));
+        self.broker.log.report(self.peer, &format!("closed the connection: {cause}"));
         None
     }
 
@@ -270,9 +264,8 @@ impl Connection<'_> {
             }
             let reserved = if is_token { size.min(ALLOWANCE) } else { size };
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
-            let bytes = self
-                .transfer(&owner, size, read_exact(head.chain(&mut reader), size))
-                .await?;
+            let bytes =
+                self.transfer(&owner, size, read_exact(head.chain(&mut reader), size)).await?;
             let received_at = Instant::now();
             let (header, mut body) = request::decode_header(bytes.clone())
                 .map_or_else(|cause| self.refuse(&cause), Some)?;
@@ -303,9 +296,8 @@ impl Connection<'_> {
                                 None => Ok(()),
                             };
                             let (cluster, is_covered) = (&broker.cluster, memory.0.is_some());
-                            let submitted = producer
-                                .submit(cluster, user, request, added, is_covered)
-                                .await;
+                            let submitted =
+                                producer.submit(cluster, user, request, added, is_covered).await;
                             memory.1.set(elements);
                             Work::Produce(submitted)
                         }
@@ -348,10 +340,7 @@ impl Connection<'_> {
             }
             _ => {
                 let permit = self.allowance.acquire_many(size as u32).await.ok()?;
-                Some((
-                    Some(permit),
-                    pool.charge(owner.unwrap_or(&Owner::Anonymous), 0),
-                ))
+                Some((Some(permit), pool.charge(owner.unwrap_or(&Owner::Anonymous), 0)))
             }
         }
     }
@@ -404,15 +393,7 @@ impl Connection<'_> {
                     return None;
                 }
             };
-            let Queued {
-                metered,
-                received_at,
-                header,
-                work,
-                owner,
-                memory,
-                wait,
-            } = *next;
+            let Queued { metered, received_at, header, work, owner, memory, wait } = *next;
             let requests = &self.broker.counters.requests;
             let count =
                 || requests.record(header.key as i16, header.error.get(), received_at.elapsed());
@@ -437,9 +418,7 @@ impl Connection<'_> {
                     (response.node_endpoints)
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
                     response.throttle_time_ms = metered.map_or(0, |it| {
-                        self.broker
-                            .throttle
-                            .throttle_time(&it, &owner, &header.client)
+                        self.broker.throttle.throttle_time(&it, &owner, &header.client)
                     });
                     if !wants_reply {
                         header.error.note(&response);
@@ -539,18 +518,12 @@ impl Connection<'_> {
             request.size_min = request.size_min.min(request.size_max);
         }
         let is_over_quota = metered.as_ref().is_some_and(|it| it.is_overdue);
-        let Fetched {
-            mut response,
-            records: slices,
-            quiet,
-            ..
-        } = consumer.fetch(user, request, is_over_quota, charge).await;
+        let Fetched { mut response, records: slices, quiet, .. } =
+            consumer.fetch(user, request, is_over_quota, charge).await;
         if let Some(mut metered) = metered {
             metered.charge(slices.iter().map(Slices::len).sum());
             response.throttle_time_ms =
-                self.broker
-                    .throttle
-                    .throttle_time(&metered, &user.owner, &header.client);
+                self.broker.throttle.throttle_time(&metered, &user.owner, &header.client);
         }
         (response.node_endpoints)
             .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));

@@ -64,44 +64,24 @@ const ALL: &[(&str, Option<&str>, Kind)] = &[
     ),
     ("compression.zstd.level", Some("3"), Int(-131_072, 22)),
     (DELETE_RETENTION_MS, Some("86400000"), Long(0)),
-    (
-        "errors.deadletterqueue.group.enable",
-        Some("false"),
-        Boolean,
-    ),
+    ("errors.deadletterqueue.group.enable", Some("false"), Boolean),
     ("file.delete.delay.ms", Some("60000"), Long(0)),
     ("flush.messages", Some(NEVER), Long(1)),
     ("flush.ms", Some(NEVER), Long(0)),
-    (
-        "follower.replication.throttled.replicas",
-        Some(""),
-        Replicas,
-    ),
+    ("follower.replication.throttled.replicas", Some(""), Replicas),
     ("index.interval.bytes", Some("4096"), Int(0, i32::MAX)),
     ("leader.replication.throttled.replicas", Some(""), Replicas),
     (tiering::LOCAL_BYTES, Some("-2"), Long(-2)),
     (tiering::LOCAL_MS, Some("-2"), Long(-2)),
     (LAG_MAX_MS, Some(NEVER), Long(1)),
-    (
-        "max.decompressed.message.bytes",
-        Some("2147483639"),
-        Int(1, 2_147_483_639),
-    ),
-    (
-        MESSAGE_BYTES,
-        Some("1048588"),
-        Int(0, LARGE_RECORD_SIZE_MAX as i32),
-    ),
+    ("max.decompressed.message.bytes", Some("2147483639"), Int(1, 2_147_483_639)),
+    (MESSAGE_BYTES, Some("1048588"), Int(0, LARGE_RECORD_SIZE_MAX as i32)),
     ("message.downconversion.enable", None, Boolean),
     ("message.format.version", None, Text),
     ("message.timestamp.after.max.ms", Some(NEVER), Long(0)),
     ("message.timestamp.before.max.ms", Some(NEVER), Long(0)),
     ("message.timestamp.difference.max.ms", None, Long(0)),
-    (
-        "message.timestamp.type",
-        Some("CreateTime"),
-        Choice(&["CreateTime", "LogAppendTime"]),
-    ),
+    ("message.timestamp.type", Some("CreateTime"), Choice(&["CreateTime", "LogAppendTime"])),
     (DIRTY_RATIO, Some("0.5"), Ratio),
     (LAG_MIN_MS, Some("0"), Long(0)),
     (MIN_INSYNC_REPLICAS, Some("1"), Int(1, i32::MAX)),
@@ -191,9 +171,7 @@ fn ratio(settings: &Settings) -> Option<f64> {
 
 /// Whether `cleanup.policy` has `compact`, and whether it has `delete`.
 fn policy(settings: &Settings) -> (bool, bool) {
-    let list = settings
-        .get(CLEANUP_POLICY)
-        .map_or("delete", String::as_str);
+    let list = settings.get(CLEANUP_POLICY).map_or("delete", String::as_str);
     let has = |word| items(list).any(|it| it == word);
     (has("compact"), has("delete"))
 }
@@ -225,13 +203,7 @@ pub(crate) fn with_defaults(
 
 /// The settings of the topic whose first partition this is.
 pub(crate) fn of(log: &Log) -> Settings {
-    reconcile(
-        &log.settings,
-        log.retention,
-        log.compaction,
-        log.record_size_max,
-        log.tiering,
-    )
+    reconcile(&log.settings, log.retention, log.compaction, log.record_size_max, log.tiering)
 }
 
 /// Corrects stored settings where a log's retention, compaction, size limit or tiering differs from them.
@@ -246,12 +218,8 @@ pub(crate) fn reconcile(
     settings.extend(record_size_max.map(|it| (MESSAGE_BYTES.into(), it.to_string())));
     let stored = policy(&settings);
     let compacts = compaction.is_on();
-    let deletes = limits != Retention::default()
-        || if compacts == stored.0 {
-            stored.1
-        } else {
-            !compacts
-        };
+    let deletes =
+        limits != Retention::default() || if compacts == stored.0 { stored.1 } else { !compacts };
     match (compacts, deletes) {
         policy if policy == stored => None,
         (true, true) => settings.insert(CLEANUP_POLICY.into(), "compact,delete".into()),
@@ -259,10 +227,7 @@ pub(crate) fn reconcile(
         (false, _) => settings.remove(CLEANUP_POLICY),
     };
     if ratio(&settings).map(|it| (it * 1e6).round() as u64) != compaction.dirty_ppm {
-        settings.insert(
-            DIRTY_RATIO.into(),
-            format!("{:?}", compaction.dirty_ratio()),
-        );
+        settings.insert(DIRTY_RATIO.into(), format!("{:?}", compaction.dirty_ratio()));
     }
     let numbers = [
         (DELETE_RETENTION_MS, compaction.tombstone_ms, 1),
@@ -272,10 +237,7 @@ pub(crate) fn reconcile(
         (RETENTION_BYTES, limits.bytes, 1),
     ];
     // Without `delete`, the retention settings are only stored.
-    for (name, limit, unit) in numbers
-        .into_iter()
-        .filter(|it| deletes || !is_retention(it.0))
-    {
+    for (name, limit, unit) in numbers.into_iter().filter(|it| deletes || !is_retention(it.0)) {
         reconcile_number(&mut settings, name, limit, unit);
     }
     tiering::reconcile(&mut settings, tiering);
@@ -294,12 +256,7 @@ fn reconcile_number(settings: &mut Settings, name: &str, limit: Option<u64>, uni
 
 /// Validates and applies edits.
 pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, Error> {
-    for Edit {
-        name,
-        operation,
-        value,
-    } in edits
-    {
+    for Edit { name, operation, value } in edits {
         let invalid = |why: &str| Error::new(Code::InvalidConfig, format!("{name:.100} {why}"));
         let known = ALL.iter().find(|(known, ..)| known == name);
         let &(_, default, kind) = known.ok_or_else(|| invalid("is not a topic setting"))?;
@@ -310,11 +267,7 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
             }
             (0, Some(value), _) => value.clone(),
             (2 | 3, Some(value), Policy | Replicas) => {
-                let old = settings
-                    .get(name)
-                    .map(String::as_str)
-                    .or(default)
-                    .unwrap_or_default();
+                let old = settings.get(name).map(String::as_str).or(default).unwrap_or_default();
                 let kept = items(old).filter(|old| !items(value).any(|it| it == *old));
                 Vec::from_iter(kept.chain(items(value).filter(|_| *operation == 2))).join(",")
             }
@@ -385,12 +338,7 @@ pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
 /// Below feature level 2, the catalog stores only retention. This removes the other settings that
 /// release 0.1.1 accepted. The catalog refuses those that remain.
 pub(crate) fn drop_unstorable(settings: &mut Settings) {
-    let ignored = [
-        "compression.type",
-        MIN_INSYNC_REPLICAS,
-        "segment.bytes",
-        "segment.ms",
-    ];
+    let ignored = ["compression.type", MIN_INSYNC_REPLICAS, "segment.bytes", "segment.ms"];
     settings.retain(|name, value| {
         let is_default = ALL.iter().any(|it| it.0 == name && it.1 == Some(value));
         is_retention(name) || !is_default && !ignored.contains(&name.as_str())
@@ -441,10 +389,7 @@ impl Rules {
     /// Checks a native record as a batch of its own, and gives it the timestamp that is due.
     pub fn admit(&self, message: &mut Message, now: i64) -> Result<(), Error> {
         let log_max = self.record_size_max.unwrap_or(RECORD_SIZE_MAX as u64);
-        check_size(
-            message.size(),
-            log_max.min(self.size_max.unwrap_or(log_max)),
-        )?;
+        check_size(message.size(), log_max.min(self.size_max.unwrap_or(log_max)))?;
         self.check_record(message.key.is_some(), message.timestamp, now)?;
         let own = message.timestamp.filter(|_| !self.has_append_times);
         message.timestamp = own.or(Some(now));
@@ -470,11 +415,7 @@ impl Rules {
         }
         let time = timestamp.filter(|_| !self.has_append_times);
         let time = time.unwrap_or(now);
-        let limit = if time < now {
-            self.before_max
-        } else {
-            self.after_max
-        };
+        let limit = if time < now { self.before_max } else { self.after_max };
         if limit.is_some_and(|limit| time.abs_diff(now) > limit) {
             return Err(Error::new(
                 Code::InvalidTimestamp,
@@ -501,18 +442,13 @@ mod tests {
     #[test]
     fn defaults_are_valid_and_accepted_values_are_stable() {
         let mut random = fastrand::Rng::with_seed(1);
-        let pieces = [
-            "", " ", "-", "0", "1", "14", ".", ",", ":", "*", "e9", "TRUE", "delete", NEVER, "é",
-        ];
+        let pieces =
+            ["", " ", "-", "0", "1", "14", ".", ",", ":", "*", "e9", "TRUE", "delete", NEVER, "é"];
         for &(name, default, kind) in ALL {
-            assert!(
-                default.is_none_or(|it| kind.normalise(it).as_deref() == Ok(it)),
-                "{name}"
-            );
+            assert!(default.is_none_or(|it| kind.normalise(it).as_deref() == Ok(it)), "{name}");
             for _ in 0..500 {
-                let value: String = (0..random.u8(..5))
-                    .map(|_| random.choice(pieces).unwrap())
-                    .collect();
+                let value: String =
+                    (0..random.u8(..5)).map(|_| random.choice(pieces).unwrap()).collect();
                 if let Ok(normal) = kind.normalise(&value) {
                     assert_eq!(kind.normalise(&normal), Ok(normal), "{name}={value}");
                 }

@@ -29,10 +29,7 @@ impl PackIndex {
     /// # Errors
     /// If a pack that may be intact cannot be read.
     pub fn load(directory: &Path) -> io::Result<Self> {
-        let mut index = Self {
-            path: directory.join(PACKS_DIRECTORY),
-            ..Self::default()
-        };
+        let mut index = Self { path: directory.join(PACKS_DIRECTORY), ..Self::default() };
         let mut packs = BTreeMap::new();
         for entry in match std::fs::read_dir(&index.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(index),
@@ -64,10 +61,7 @@ impl PackIndex {
     /// The part of a segment that is in packs, if any.
     #[must_use]
     pub fn packed(&self, segment: Segment) -> Option<Packed> {
-        Some(Packed {
-            pieces: self.pieces.packed(segment)?,
-            path: self.path.clone(),
-        })
+        Some(Packed { pieces: self.pieces.packed(segment)?, path: self.path.clone() })
     }
 }
 
@@ -137,9 +131,7 @@ pub(super) fn read_pack(
     if file.read_exact_at(target, at).is_ok() {
         return Ok(());
     }
-    let mut sectors = target
-        .chunks_mut(SECTOR_SIZE)
-        .zip((at..).step_by(SECTOR_SIZE));
+    let mut sectors = target.chunks_mut(SECTOR_SIZE).zip((at..).step_by(SECTOR_SIZE));
     sectors.try_for_each(|(sector, at)| file.read_exact_at(sector, at).or_else(ignore_loss))
 }
 

@@ -92,10 +92,7 @@ impl Packs {
             sync_directory(&packs.fd, &packs.path)?;
         }
         Spares::remove_all(directory);
-        Ok(Self {
-            index: Mutex::new(index),
-            writer: Mutex::default(),
-        })
+        Ok(Self { index: Mutex::new(index), writer: Mutex::default() })
     }
 
     /// Opens the pack that holds a position of a segment. A pack is deleted only after it has left the index,
@@ -231,9 +228,7 @@ impl Packs {
             let fatal = DiskError::io("removing", &path)(Errno::IO);
             return removed.map_err(|_| fatal).and(written);
         }
-        lock(&self.index)
-            .pieces
-            .add(pack.number, bytes.len() as u64, &entries);
+        lock(&self.index).pieces.add(pack.number, bytes.len() as u64, &entries);
         Ok(())
     }
 
@@ -269,12 +264,7 @@ fn merge(
             let buffer = &mut buffer.as_mut_slice()[..bytes.len()];
             buffer.copy_from_slice(&bytes);
             let (group, number) = merge.segment;
-            write_all(
-                &file,
-                buffer,
-                position,
-                &directory.segment_path(group, number),
-            )?;
+            write_all(&file, buffer, position, &directory.segment_path(group, number))?;
             // The batch only syncs the file.
             batch.push(SegmentWrite {
                 write: SegmentWriteId(0),

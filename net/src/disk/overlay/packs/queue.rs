@@ -32,18 +32,12 @@ impl PackQueue {
             let result = shared.store(&directory, &writes);
             (writes.iter().map(|it| it.write).collect(), result)
         };
-        Ok(Self {
-            packs,
-            worker: Worker::start("packs", 1, waker, work)?,
-            next: Queue::default(),
-        })
+        Ok(Self { packs, worker: Worker::start("packs", 1, waker, work)?, next: Queue::default() })
     }
 
     /// Whether a write belongs in this queue, on a shard with that many logs.
     pub(crate) fn wants(&self, segment: Segment, at: u64, size: usize, log_count: usize) -> bool {
-        lock(&self.packs.index)
-            .pieces
-            .wants(segment, at, size, log_count)
+        lock(&self.packs.index).pieces.wants(segment, at, size, log_count)
     }
 
     /// Whether a pack has bytes of a segment at this position or later.
@@ -64,9 +58,7 @@ impl PackQueue {
     }
 
     pub(crate) fn deadline(&self) -> Option<Nanos> {
-        self.next
-            .deadline()
-            .filter(|_| self.worker.pending_count() == 0)
+        self.next.deadline().filter(|_| self.worker.pending_count() == 0)
     }
 
     /// Starts the next batch if it is due.

@@ -32,11 +32,8 @@ impl Model {
     /// Segments of one sector each.
     fn new(path: &Path, count: u32) -> Self {
         let directory = Directory::open(path, Access::BufferedForDevelopmentOnly).unwrap();
-        let mut model = Self {
-            packs: Packs::open(&directory).unwrap(),
-            directory,
-            expected: BTreeMap::new(),
-        };
+        let mut model =
+            Self { packs: Packs::open(&directory).unwrap(), directory, expected: BTreeMap::new() };
         model.store((0..count).map(|group| (group, 0, vec![1; SECTOR])));
         model
     }
@@ -199,10 +196,8 @@ fn only_a_fetch_reads_a_pack_through_the_page_cache() {
     drop(model.directory);
     let directory = Directory::open(dir.path(), Access::Direct).unwrap();
     for is_for_fetch in [false, true] {
-        let mut overlay = Overlay::new(
-            directory.open_segment(log(0), 0).unwrap(),
-            Some((log(0), 0)),
-        );
+        let mut overlay =
+            Overlay::new(directory.open_segment(log(0), 0).unwrap(), Some((log(0), 0)));
         overlay.is_for_fetch = is_for_fetch;
         let mut read = FileRead::new(overlay, SECTOR as u64, SECTOR);
         assert!(read.advance(&model.packs).unwrap().is_none());
@@ -271,21 +266,11 @@ fn a_quiet_log_does_not_keep_later_packs_for_ever() {
     model.directory.remove_segments(log(2), 1).unwrap();
     model.expected.remove(&(log(2), 0));
     // A pack without a valid header, which makes the packs too large.
-    let path = model
-        .directory
-        .path()
-        .join(PACKS_DIRECTORY)
-        .join(pack_name(1));
-    std::fs::File::create(path)
-        .unwrap()
-        .set_len(1 << 30)
-        .unwrap();
+    let path = model.directory.path().join(PACKS_DIRECTORY).join(pack_name(1));
+    std::fs::File::create(path).unwrap().set_len(1 << 30).unwrap();
     model.restart();
     model.append(1..2, 3);
-    assert_eq!(
-        (model.file_size(0), model.pack_paths().len()),
-        (2 * SECTOR, 1)
-    );
+    assert_eq!((model.file_size(0), model.pack_paths().len()), (2 * SECTOR, 1));
     assert!(model.directory.segments(log(2)).unwrap().is_empty());
     model.restart();
     model.check(usize::MAX);

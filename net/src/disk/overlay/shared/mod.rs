@@ -68,11 +68,7 @@ impl SharedReader {
 }
 
 fn read_error(path: &Path) -> impl Fn(io::Error) -> DiskError {
-    |error| DiskError::Io {
-        doing: "reading",
-        path: path.to_owned(),
-        error: io_error(&error),
-    }
+    |error| DiskError::Io { doing: "reading", path: path.to_owned(), error: io_error(&error) }
 }
 
 impl ReadDisk for SharedReader {
@@ -143,10 +139,7 @@ impl Directory {
     #[doc(hidden)]
     #[must_use]
     pub fn shared(&self) -> SharedWriter<'_> {
-        SharedWriter {
-            directory: self,
-            reader: SharedReader(self.path.clone()),
-        }
+        SharedWriter { directory: self, reader: SharedReader(self.path.clone()) }
     }
 
     /// Opens a shared file for the event loop's reads; `None` if it is deleted or lost.

@@ -129,9 +129,7 @@ impl SharedWorkers {
         let (next, usage) = step?;
         let warning = match next {
             Err(error) if error.shortage().is_some() => None,
-            Err(error) => Some(format!(
-                "the space of shared files cannot be freed: {error}"
-            )),
+            Err(error) => Some(format!("the space of shared files cannot be freed: {error}")),
             Ok(_) => None,
         };
         let is_new = warning.is_some() && warning != self.warning;

@@ -61,10 +61,7 @@ impl Environment {
         if source == [PROFILE] {
             self.load_profile()?;
         }
-        let retry = RetryConfig {
-            max_retries: 0,
-            ..RetryConfig::default()
-        };
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         let builder = AmazonS3Builder::new().with_retry(retry);
         let mut builder = builder.with_client_options(self.client_options()?);
         // A bucket with Object Lock refuses an upload without one.
@@ -112,28 +109,19 @@ impl Environment {
     pub(super) fn files(&self) -> Vec<PathBuf> {
         let uses_profile = self.source().is_ok_and(|it| it == [PROFILE]);
         let bundle = self.get("AWS_CA_BUNDLE").map(PathBuf::from);
-        bundle
-            .into_iter()
-            .chain(uses_profile.then(|| self.profiles()))
-            .collect()
+        bundle.into_iter().chain(uses_profile.then(|| self.profiles())).collect()
     }
 
     fn profiles(&self) -> PathBuf {
-        let home = || {
-            std::env::home_dir()
-                .unwrap_or_default()
-                .join(".aws/credentials")
-        };
+        let home = || std::env::home_dir().unwrap_or_default().join(".aws/credentials");
         self.get(PROFILES).map_or_else(home, PathBuf::from)
     }
 
     /// Takes the keys of a profile in the file of credentials.
     fn load_profile(&mut self) -> Result<(), Failure> {
         let path = self.profiles();
-        let (name, text) = (
-            self.get(PROFILE).unwrap_or("default"),
-            ringwood_net::text::read(&path),
-        );
+        let (name, text) =
+            (self.get(PROFILE).unwrap_or("default"), ringwood_net::text::read(&path));
         let refusal = |why: String| {
             let cause = format!("no credentials for S3 in {}: {why}", path.display());
             let fix = "for a role or single sign-on, first run: eval \"$(aws configure export-credentials --format env)\"";
@@ -141,10 +129,7 @@ impl Environment {
         };
         let mut keys = profile(&text.map_err(|it| refusal(it.to_string()))?, name);
         if let Some(missing) = [KEY_ID, SECRET].iter().find(|it| !keys.contains_key(**it)) {
-            return Err(refusal(format!(
-                "profile {name} has no {}",
-                missing.to_lowercase()
-            )));
+            return Err(refusal(format!("profile {name} has no {}", missing.to_lowercase())));
         }
         for (name, value) in &keys {
             let place = format!("{} in {}", name.to_lowercase(), path.display());
@@ -210,10 +195,7 @@ fn without_comment(value: &str) -> &str {
         0 => value[1..].chars().next().is_none_or(char::is_whitespace),
         _ => value[..*at].ends_with(char::is_whitespace),
     };
-    let start = value
-        .match_indices(['#', ';'])
-        .map(|it| it.0)
-        .find(starts_comment);
+    let start = value.match_indices(['#', ';']).map(|it| it.0).find(starts_comment);
     value[..start.unwrap_or(value.len())].trim_end()
 }
 
@@ -225,11 +207,8 @@ fn check<'a>(name: &str, key: Key, value: &'a str) -> Result<&'a str, Failure> {
     }
     let is_url = || {
         let url = reqwest::Url::parse(value);
-        url.is_ok_and(|it| {
-            value
-                .to_lowercase()
-                .starts_with(&format!("{}://", it.scheme()))
-        }) && value.to_lowercase().starts_with("http")
+        url.is_ok_and(|it| value.to_lowercase().starts_with(&format!("{}://", it.scheme())))
+            && value.to_lowercase().starts_with("http")
             && value.parse::<hyper::Uri>().is_ok()
     };
     let rule = match key {
@@ -299,10 +278,7 @@ mod tests {
                     ["", "  # for backups", "\t;x = y"][random.usize(..3)]
                 );
                 lines.insert(random.usize(..4), &key);
-                format!(
-                    "[{name}] \n{}\n",
-                    lines.join(["\n", "\r\n"][random.usize(..2)])
-                )
+                format!("[{name}] \n{}\n", lines.join(["\n", "\r\n"][random.usize(..2)]))
             });
             random.shuffle(&mut sections);
             let expected = BTreeMap::from([(KEY_ID.into(), "#a;=".into())]);
@@ -330,11 +306,7 @@ mod tests {
                     assert!(others.all(|it| it.0.contains("_TOKEN") && it.1.is_empty()));
                 }
                 Ok(source) => {
-                    assert!(
-                        source
-                            .iter()
-                            .all(|it| environment.get(it) == Some(values[2]))
-                    );
+                    assert!(source.iter().all(|it| environment.get(it) == Some(values[2])));
                     accepted_count += 1;
                 }
                 Err(failure) => assert!(failure.cause().starts_with("incomplete")),

@@ -14,11 +14,7 @@ fn chain(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'stati
 
 impl Cause {
     fn of(error: &Error) -> Self {
-        Self(
-            chain(error)
-                .last()
-                .map_or(String::new(), |it| it.to_string()),
-        )
+        Self(chain(error).last().map_or(String::new(), |it| it.to_string()))
     }
 
     fn status(&self) -> Option<u16> {
@@ -70,30 +66,23 @@ pub(in crate::backup) fn is_unsupported(error: &Error) -> bool {
 pub(in crate::backup) fn explain(error: &Error) -> (Exit, String, &'static str) {
     let cause = Cause::of(error);
     let detail = cause.element("Message").unwrap_or(&cause.0);
-    let detail = detail
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .trim_end_matches([' ', ':']);
+    let detail = detail.lines().next().unwrap_or_default().trim_end_matches([' ', ':']);
     let (exit, fix) = match (cause.element("Code").unwrap_or_default(), cause.status()) {
-        ("InvalidAccessKeyId", _) => (
-            Exit::Auth,
-            "check AWS_ACCESS_KEY_ID; a temporary key also needs AWS_SESSION_TOKEN",
-        ),
+        ("InvalidAccessKeyId", _) => {
+            (Exit::Auth, "check AWS_ACCESS_KEY_ID; a temporary key also needs AWS_SESSION_TOKEN")
+        }
         ("SignatureDoesNotMatch", _) => (Exit::Auth, "check AWS_SECRET_ACCESS_KEY"),
-        ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => (
-            Exit::Auth,
-            "renew the temporary credentials, including AWS_SESSION_TOKEN",
-        ),
+        ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => {
+            (Exit::Auth, "renew the temporary credentials, including AWS_SESSION_TOKEN")
+        }
         ("RequestTimeTooSkewed", _) => (Exit::Refused, "set this host's clock"),
         ("NoSuchBucket", _) => (Exit::Refused, "check the bucket's name, or create it"),
         ("AuthorizationHeaderMalformed" | "IllegalLocationConstraintException", _) => {
             (Exit::Refused, "set AWS_REGION to the bucket's region")
         }
-        ("InvalidObjectState", _) => (
-            Exit::Refused,
-            "restore the location's objects from their archive storage class first",
-        ),
+        ("InvalidObjectState", _) => {
+            (Exit::Refused, "restore the location's objects from their archive storage class first")
+        }
         ("AccessDenied", _) | ("", Some(401 | 403)) => (
             Exit::Auth,
             "check that the credentials may list the bucket, and get and put its objects",
@@ -106,22 +95,17 @@ pub(in crate::backup) fn explain(error: &Error) -> (Exit, String, &'static str) 
             Exit::Refused,
             "AWS_REQUEST_CHECKSUM_CALCULATION=when_required omits checksums, which Object Lock needs",
         ),
-        ("", Some(_)) => (
-            Exit::Refused,
-            "check that AWS_ENDPOINT_URL is the address of S3",
-        ),
+        ("", Some(_)) => (Exit::Refused, "check that AWS_ENDPOINT_URL is the address of S3"),
         (_, Some(_)) => (Exit::Refused, "check the bucket's settings and quota"),
         _ if cause.0.contains("redirect") => {
             (Exit::Refused, "set AWS_REGION to the bucket's region")
         }
-        _ if cause.is_certificate() => (
-            Exit::Unreachable,
-            "check AWS_ENDPOINT_URL, and name the store's CA in AWS_CA_BUNDLE",
-        ),
-        _ if cause.is_plaintext() => (
-            Exit::Unreachable,
-            "the store does not use TLS; start AWS_ENDPOINT_URL with http://",
-        ),
+        _ if cause.is_certificate() => {
+            (Exit::Unreachable, "check AWS_ENDPOINT_URL, and name the store's CA in AWS_CA_BUNDLE")
+        }
+        _ if cause.is_plaintext() => {
+            (Exit::Unreachable, "the store does not use TLS; start AWS_ENDPOINT_URL with http://")
+        }
         _ => (
             Exit::Unreachable,
             "check the network, AWS_ENDPOINT_URL and AWS_REGION, or use a longer --timeout",

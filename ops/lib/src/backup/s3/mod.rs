@@ -46,10 +46,7 @@ impl Bucket {
     }
 
     fn path(&self, name: &str) -> Path {
-        self.prefix
-            .parts()
-            .chain(Path::from(name).parts())
-            .collect()
+        self.prefix.parts().chain(Path::from(name).parts()).collect()
     }
 
     /// The names and sizes in a folder: of its objects and folders, or with `is_deep` of all objects below it.
@@ -61,32 +58,19 @@ impl Bucket {
     ) -> Result<Vec<(String, u64)>, Error> {
         let path = self.path(folder);
         let prefix = (!path.as_ref().is_empty()).then(|| format!("{path}/"));
-        let size = if is_deep || folder.contains("logs/") {
-            PAGE_SIZE
-        } else {
-            0
-        };
+        let size = if is_deep || folder.contains("logs/") { PAGE_SIZE } else { 0 };
         let mut options = PaginatedListOptions {
             delimiter: (!is_deep).then_some("/".into()),
             ..PaginatedListOptions::default()
         };
         let mut all = Vec::new();
         loop {
-            let list = || {
-                self.client
-                    .list_paginated(prefix.as_deref(), options.clone())
-            };
+            let list = || self.client.list_paginated(prefix.as_deref(), options.clone());
             let page = self.retry.run(size, list).await?;
-            let objects = page
-                .result
-                .objects
-                .into_iter()
-                .map(|it| (it.location, it.size));
+            let objects = page.result.objects.into_iter().map(|it| (it.location, it.size));
             let found = objects.chain(page.result.common_prefixes.into_iter().map(|it| (it, 0)));
             all.extend(found.filter_map(|(path, size)| {
-                let name = path
-                    .as_ref()
-                    .strip_prefix(prefix.as_deref().unwrap_or_default())?;
+                let name = path.as_ref().strip_prefix(prefix.as_deref().unwrap_or_default())?;
                 Some((name.to_owned(), size))
             }));
             options.page_token = page.page_token.filter(|it| !it.is_empty());
@@ -99,15 +83,11 @@ impl Bucket {
     /// Not all stores have DeleteObjects.
     pub(super) async fn delete_in_bulk(&self, names: &[String]) -> Result<(), Error> {
         let builder = self.builder.clone();
-        let client = builder
-            .with_credentials(self.client.credentials().clone())
-            .build()?;
+        let client = builder.with_credentials(self.client.credentials().clone()).build()?;
         for names in names.chunks(BULK_COUNT_MAX) {
             let delete = || {
                 let paths = Vec::from_iter(names.iter().map(|it| Ok(self.path(it))));
-                client
-                    .delete_stream(stream::iter(paths).boxed())
-                    .try_collect::<Vec<_>>()
+                client.delete_stream(stream::iter(paths).boxed()).try_collect::<Vec<_>>()
             };
             self.retry.run(PAGE_SIZE, delete).await?;
         }
@@ -142,12 +122,7 @@ pub(super) async fn open(path: &str, retry: Retry) -> Result<Bucket, Failure> {
         let cause = format!("cannot get credentials for S3: {}", explain(&error).1);
         return Err(Failure::new(Exit::Auth, cause).fix(format!("check {source}")));
     }
-    Ok(Bucket {
-        retry,
-        client,
-        prefix,
-        builder,
-    })
+    Ok(Bucket { retry, client, prefix, builder })
 }
 
 /// Whether a name can be part of a host name.

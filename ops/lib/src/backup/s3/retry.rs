@@ -31,11 +31,7 @@ pub(in crate::backup) struct Retry {
 impl Retry {
     pub(in crate::backup) fn new(timeout: Duration, answer_timeout: Duration) -> Self {
         let first_limit = Mutex::new((timeout / 3).max(answer_timeout / 30).max(PAUSE_MIN));
-        Self {
-            timeout,
-            answer_timeout,
-            first_limit,
-        }
+        Self { timeout, answer_timeout, first_limit }
     }
 
     /// A stall looks like a slow link, so each attempt that runs out of time doubles that of the next.
@@ -101,9 +97,7 @@ mod tests {
             Ok(())
         };
         retry.run(8 << 20, slow).await.unwrap();
-        let stalled = retry
-            .run(0, std::future::pending::<Result<(), Error>>)
-            .await;
+        let stalled = retry.run(0, std::future::pending::<Result<(), Error>>).await;
         assert!(stalled.unwrap_err().to_string().contains("no answer"));
     }
 }

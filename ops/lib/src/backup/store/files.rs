@@ -20,9 +20,7 @@ fn entries(root: &Path, folder: &str, idle: &Idle) -> Result<Vec<DirEntry>> {
 }
 
 pub(super) fn list(root: &Path, folder: &str, idle: &Idle) -> Result<Vec<String>> {
-    let names = entries(root, folder, idle)?
-        .into_iter()
-        .map(|it| it.file_name());
+    let names = entries(root, folder, idle)?.into_iter().map(|it| it.file_name());
     Ok(names.filter_map(|it| it.into_string().ok()).collect())
 }
 
@@ -55,8 +53,5 @@ pub(super) fn delete(root: &Path, names: &[String], idle: &Idle) -> Result<()> {
         folders.insert(path.parent().unwrap_or(root).to_owned());
     }
     let sync = |folder| or_empty(fs::File::open(folder).and_then(|it| it.sync_all()));
-    folders
-        .into_iter()
-        .inspect(|_| idle.reset())
-        .try_for_each(sync)
+    folders.into_iter().inspect(|_| idle.reset()).try_for_each(sync)
 }

@@ -40,16 +40,11 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     let hung = || HUNG.lock().expect("a panic aborts the process");
-    let (key, seconds) = (
-        Arc::new((root.to_owned(), access)),
-        limit.as_secs().max(SECONDS_MIN),
-    );
+    let (key, seconds) = (Arc::new((root.to_owned(), access)), limit.as_secs().max(SECONDS_MIN));
     hung().retain(|it| it.strong_count() > 0);
     let is_alike = |it: &&Weak<_>| it.upgrade().as_ref() == Some(&key);
     if hung().iter().filter(is_alike).count() >= access as usize {
-        return Err(Error::other(
-            "no answer to an earlier request; check the mount",
-        ));
+        return Err(Error::other("no answer to an earlier request; check the mount"));
     }
     let (idle, (reply, answer)) = (Idle::default(), tokio::sync::oneshot::channel());
     let mut request = Box::pin(request(idle.clone()));

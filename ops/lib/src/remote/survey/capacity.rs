@@ -123,12 +123,7 @@ impl Capacity {
     }
 
     fn add_racks(&mut self, overview: &Overview) {
-        let members = || {
-            overview
-                .members
-                .iter()
-                .filter(|it| it.state != MemberState::Joining)
-        };
+        let members = || overview.members.iter().filter(|it| it.state != MemberState::Joining);
         let racks = Racks::new(members().map(|it| (it.id, it.rack.as_deref().unwrap_or(""))));
         let catalog = Vec::from_iter(members().filter(|it| it.holds_catalog).map(|it| it.id));
         let is_moving = (overview.operations.iter()).any(|it| it.state == OperationState::Running);
@@ -139,9 +134,7 @@ impl Capacity {
         {
             let fatal = racks.fatal_to(voters);
             // The catalog shrinks to three voters if that helps.
-            let count = voters
-                .len()
-                .min(if name == CATALOG_NAME { 3 } else { usize::MAX });
+            let count = voters.len().min(if name == CATALOG_NAME { 3 } else { usize::MAX });
             let fix = match () {
                 () if fatal.is_empty() => continue,
                 () if !racks.can_spread(count) => {
@@ -159,22 +152,14 @@ impl Capacity {
         }
         for ((fix, racks), names) in alike {
             let (racks, names) = (racks.join(" or "), listed(&names));
-            (self.warnings).push(format!(
-                "the loss of rack {racks} would stop {names}; {fix}"
-            ));
+            (self.warnings).push(format!("the loss of rack {racks} would stop {names}; {fix}"));
         }
     }
 
     fn add_logs(&mut self, overview: &Overview) {
         let members = overview.members.iter();
-        let member_count = members
-            .filter(|it| it.state != MemberState::Joining)
-            .count();
-        let catalog_count = overview
-            .members
-            .iter()
-            .filter(|it| it.holds_catalog)
-            .count();
+        let member_count = members.filter(|it| it.state != MemberState::Joining).count();
+        let catalog_count = overview.members.iter().filter(|it| it.holds_catalog).count();
         let is_idle = (overview.operations.iter()).all(|it| it.state != OperationState::Running);
         if (1..3).contains(&catalog_count) && member_count >= 3 && is_idle {
             self.warnings.push(format!(
@@ -203,8 +188,7 @@ impl Capacity {
                 1 => "add a node with 'ringwood member add'".into(),
                 count => format!("add {count} nodes with 'ringwood member add'"),
             };
-            self.warnings
-                .push(format!("{subject} {replicas} of {wanted} replicas; {fix}"));
+            self.warnings.push(format!("{subject} {replicas} of {wanted} replicas; {fix}"));
         }
     }
 }

@@ -20,12 +20,8 @@ impl Survey {
             node.disk_available_bytes = disk.map(|it| Wide(it.available));
             node.disk_size_bytes = disk.map(|it| Wide(it.size));
         }
-        let names: HashMap<_, _> = self
-            .nodes
-            .iter()
-            .zip(0..)
-            .map(|(it, at)| (NodeId(it.id.0), (at, &it.name)))
-            .collect();
+        let names: HashMap<_, _> =
+            self.nodes.iter().zip(0..).map(|(it, at)| (NodeId(it.id.0), (at, &it.name))).collect();
         let placed: HashMap<_, _> = overview.logs.iter().map(|it| (it.group.0, it)).collect();
         for log in &mut self.logs {
             let Some(placed) = placed.get(&log.group) else {
@@ -36,9 +32,8 @@ impl Survey {
                 .iter()
                 .map(|id| (id, Role::Voter))
                 .chain(placed.learners.iter().map(|id| (id, Role::Learner)));
-            let mut holders: Vec<_> = holders
-                .filter_map(|(id, role)| Some((names.get(id)?, role)))
-                .collect();
+            let mut holders: Vec<_> =
+                holders.filter_map(|(id, role)| Some((names.get(id)?, role))).collect();
             holders.sort_unstable();
             let mut reported = std::mem::take(&mut log.replicas);
             for ((_, name), role) in holders {
@@ -50,21 +45,16 @@ impl Survey {
                     lag_bytes: None,
                     retention: None,
                 };
-                let replica = reported
-                    .extract_if(.., |it| it.node == **name)
-                    .next()
-                    .unwrap_or_else(absent);
+                let replica =
+                    reported.extract_if(.., |it| it.node == **name).next().unwrap_or_else(absent);
                 log.replicas.push(Replica { role, ..replica });
             }
             log.shard = placed.shard;
             log.size_bytes = placed.size.map(Wide);
             log.retention = placed.retention.map(Into::into).or(log.retention);
         }
-        self.operation = overview
-            .operations
-            .iter()
-            .find(|it| it.state == OperationState::Running)
-            .cloned();
+        self.operation =
+            overview.operations.iter().find(|it| it.state == OperationState::Running).cloned();
         self.reasons = self.problems();
         self.reasons.extend(overview.problem.clone());
         self.healthy = self.reasons.is_empty();

@@ -48,10 +48,7 @@ pub(super) fn certificates(overview: Option<&Overview>, own: Option<Expiries>) -
 /// A line with the first expiry of each kind.
 pub(super) fn summary(all: &[Certificate]) -> Option<String> {
     let first = |(kind, label)| {
-        let times = all
-            .iter()
-            .filter(|it| it.kind == kind)
-            .map(|it| &it.expires_at);
+        let times = all.iter().filter(|it| it.kind == kind).map(|it| &it.expires_at);
         Some(format!("{label} {:.10}", times.min()?))
     };
     let kinds = [("node", "first node"), ("ca", "CA"), ("client", "yours")];
@@ -63,17 +60,11 @@ pub(super) fn summary(all: &[Certificate]) -> Option<String> {
 pub(super) fn warnings(all: &[Certificate]) -> Vec<String> {
     let mut by_kind: BTreeMap<&str, Vec<&Certificate>> = BTreeMap::new();
     for certificate in all.iter().filter(|it| it.expires_soon) {
-        by_kind
-            .entry(certificate.kind)
-            .or_default()
-            .push(certificate);
+        by_kind.entry(certificate.kind).or_default().push(certificate);
     }
     let warning = |(kind, mut near): (&str, Vec<&Certificate>)| {
         near.sort_by_key(|it| &it.expires_at);
-        let (first, at) = (
-            near[0].node.as_deref().unwrap_or_default(),
-            &near[0].expires_at,
-        );
+        let (first, at) = (near[0].node.as_deref().unwrap_or_default(), &near[0].expires_at);
         let later = near[1..].iter().filter_map(|it| it.node.as_deref());
         let later = match near.len() {
             1 => String::new(),

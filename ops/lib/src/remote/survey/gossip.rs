@@ -27,12 +27,8 @@ impl Survey {
     pub fn add_gossip(&mut self, replies: &BTreeMap<String, Result<View, String>>) {
         let is_alone = self.reachable_count() == 1;
         for node in &mut self.nodes {
-            let observers = || {
-                replies
-                    .values()
-                    .flatten()
-                    .filter(|view| is_alone || view.node != node.name)
-            };
+            let observers =
+                || replies.values().flatten().filter(|view| is_alone || view.node != node.name);
             let seen = || observers().filter_map(|view| view.member(&node.name)?.state);
             node.gossip.state = [State::Alive, State::Suspect, State::Left, State::Dead]
                 .into_iter()
@@ -41,10 +37,8 @@ impl Survey {
             match replies.get(&node.name) {
                 Some(Ok(view)) => {
                     *condition = view.condition.clone();
-                    condition.problem = condition
-                        .problem
-                        .take()
-                        .or_else(|| blocked_paths(view, observers()));
+                    condition.problem =
+                        condition.problem.take().or_else(|| blocked_paths(view, observers()));
                 }
                 Some(Err(error)) => condition.problem = Some(error.clone()),
                 None => {}
@@ -59,8 +53,7 @@ fn blocked_paths<'a>(view: &View, others: impl Iterator<Item = &'a View>) -> Opt
         .filter(|other| other.condition.problem.is_none())
         .map(|other| other.node.as_str())
         .filter(|name| {
-            view.member(name)
-                .is_none_or(|it| matches!(it.state, Some(State::Dead | State::Left)))
+            view.member(name).is_none_or(|it| matches!(it.state, Some(State::Dead | State::Left)))
         })
         .collect();
     (!silent.is_empty()).then(|| {

@@ -19,14 +19,7 @@ pub(super) fn merge(logs: &[(u32, String)], answers: &[Answer]) -> (Vec<Node>, V
     let index = Index::new(answers);
     let logs = logs
         .iter()
-        .map(|(group, name)| {
-            log(
-                *group,
-                name,
-                &reports.remove(group).unwrap_or_default(),
-                &index,
-            )
-        })
+        .map(|(group, name)| log(*group, name, &reports.remove(group).unwrap_or_default(), &index))
         .collect();
     let nodes = answers.iter().map(|answer| node(answer, &index)).collect();
     (nodes, logs)
@@ -35,14 +28,9 @@ pub(super) fn merge(logs: &[(u32, String)], answers: &[Answer]) -> (Vec<Node>, V
 fn node(answer: &Answer, index: &Index<'_>) -> Node {
     let status = answer.status.as_ref().ok();
     let rtt = |status: &Status| {
-        let measured = status
-            .peers
-            .iter()
-            .filter(|peer| peer.rtt_ns > 0 && peer.connected == 1);
+        let measured = status.peers.iter().filter(|peer| peer.rtt_ns > 0 && peer.connected == 1);
         // Rounded up, so that a measured RTT is never zero.
-        measured
-            .map(|peer| (index.name_of(peer.node), peer.rtt_ns.div_ceil(1000)))
-            .collect()
+        measured.map(|peer| (index.name_of(peer.node), peer.rtt_ns.div_ceil(1000))).collect()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut node = Node {
@@ -79,9 +67,7 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         }),
         stages: status.map(stages).unwrap_or_default(),
         backpressure: status.map(backpressure).unwrap_or_default(),
-        alarms: status.map_or(Vec::new(), |s| {
-            s.alarms.iter().map(|alarm| text(alarm)).collect()
-        }),
+        alarms: status.map_or(Vec::new(), |s| s.alarms.iter().map(|alarm| text(alarm)).collect()),
     };
     if let Some(status) = status {
         node.set_storage(&text(&status.storage));
@@ -125,9 +111,8 @@ fn log(group: u32, name: &str, reports: &LogReports<'_>, index: &Index<'_>) -> L
         .find(|id| *id != 0 && index.answer(*id).is_none_or(|it| it.status.is_err()));
     let most_committed = reports.own().max_by_key(|it| it.commit);
     let holders = reports.replicas.iter();
-    let mut positions: Vec<usize> = holders
-        .filter_map(|it| index.positions.get(&it.node.0).copied())
-        .collect();
+    let mut positions: Vec<usize> =
+        holders.filter_map(|it| index.positions.get(&it.node.0).copied()).collect();
     if leader.is_none() {
         // Any unreachable node may have a replica.
         positions.extend(&index.unreachable);
@@ -188,10 +173,7 @@ impl<'a> Index<'a> {
         Self {
             answers,
             positions: all().map(|(at, it)| (it.id, at)).collect(),
-            unreachable: all()
-                .filter(|(_, it)| it.status.is_err())
-                .map(|(at, _)| at)
-                .collect(),
+            unreachable: all().filter(|(_, it)| it.status.is_err()).map(|(at, _)| at).collect(),
         }
     }
 
@@ -200,7 +182,6 @@ impl<'a> Index<'a> {
     }
 
     fn name_of(&self, id: u64) -> String {
-        self.answer(id)
-            .map_or_else(|| id.to_string(), |it| it.name.clone())
+        self.answer(id).map_or_else(|| id.to_string(), |it| it.name.clone())
     }
 }

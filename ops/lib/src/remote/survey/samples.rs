@@ -60,16 +60,8 @@ pub fn led() -> Vec<Answer> {
     let leader = answers[0].status.as_mut().expect("reachable");
     leader.progress = vec![reported(2, 0), reported(3, 512)];
     leader.peers = vec![
-        PeerStatus {
-            node: 2,
-            rtt_ns: 41_300,
-            connected: 1,
-        },
-        PeerStatus {
-            node: 3,
-            rtt_ns: 0,
-            connected: 0,
-        },
+        PeerStatus { node: 2, rtt_ns: 41_300, connected: 1 },
+        PeerStatus { node: 3, rtt_ns: 0, connected: 0 },
     ];
     answers
 }
@@ -81,48 +73,28 @@ pub fn large() -> Survey {
     for group in 1..=10_000 {
         let nodes = [0, 1, 2].map(|it| u64::from(group + it) % 1_000 + 1);
         let state = |node| {
-            if node == nodes[0] {
-                ReplicaState::Leader
-            } else {
-                ReplicaState::Follower
-            }
+            if node == nodes[0] { ReplicaState::Leader } else { ReplicaState::Follower }
         };
         for node in nodes {
             let status = answers[node as usize - 1].status.as_mut().unwrap();
-            status.groups.push(GroupStatus {
-                group,
-                ..own(state(node), 3, nodes[0], 9)
-            });
+            status.groups.push(GroupStatus { group, ..own(state(node), 3, nodes[0], 9) });
         }
         let leader = answers[nodes[0] as usize - 1].status.as_mut().unwrap();
-        leader.progress.extend(nodes.map(|node| {
-            ReplicaStatus {
-                node,
-                durable: 9,
-                lag_bytes: 0,
-                group,
-                state: if node == 777 {
-                    ReplicaState::Absent
-                } else {
-                    state(node)
-                }
-                .code(),
-            }
+        leader.progress.extend(nodes.map(|node| ReplicaStatus {
+            node,
+            durable: 9,
+            lag_bytes: 0,
+            group,
+            state: if node == 777 { ReplicaState::Absent } else { state(node) }.code(),
         }));
     }
     answers[776].status = Err("timed out".into());
     let logs = Vec::from_iter((1..=10_000).map(|it| (it, format!("log-{it}"))));
-    let cluster = Cluster {
-        id: "00".into(),
-        name: "large".into(),
-    };
+    let cluster = Cluster { id: "00".into(), name: "large".into() };
     Survey::new(cluster, &logs, &answers)
 }
 
 pub fn survey(answers: &[Answer]) -> Survey {
-    let cluster = Cluster {
-        id: "00".into(),
-        name: "test".into(),
-    };
+    let cluster = Cluster { id: "00".into(), name: "test".into() };
     Survey::new(cluster, &[(1, "log-0".into())], answers)
 }

@@ -21,19 +21,14 @@ pub struct Retention {
 
 impl From<shard::Retention> for Retention {
     fn from(limits: shard::Retention) -> Self {
-        Self {
-            bytes: limits.bytes.map(Wide),
-            seconds: limits.seconds.map(Wide),
-        }
+        Self { bytes: limits.bytes.map(Wide), seconds: limits.seconds.map(Wide) }
     }
 }
 
 impl Retention {
     fn of(settings: &Settings, group: u32) -> Self {
         let limit = |value| (value != u64::MAX).then_some(Wide(value));
-        let found = settings
-            .retention
-            .binary_search_by_key(&group, |log| log.group);
+        let found = settings.retention.binary_search_by_key(&group, |log| log.group);
         found.map_or_else(
             |_| Self::default(),
             |at| Self {
@@ -47,12 +42,8 @@ impl Retention {
         let age = self
             .seconds
             .map(|age| humantime::format_duration(Duration::from_secs(age.0)).to_string());
-        let limits = age
-            .into_iter()
-            .chain(self.bytes.map(|size| show_size(size.0)));
-        limits
-            .reduce(|age, size| format!("{age} or {size}"))
-            .unwrap_or_else(|| "unlimited".into())
+        let limits = age.into_iter().chain(self.bytes.map(|size| show_size(size.0)));
+        limits.reduce(|age, size| format!("{age} or {size}")).unwrap_or_else(|| "unlimited".into())
     }
 }
 
@@ -67,16 +58,11 @@ impl Survey {
             by_name.extend(settings.map(|settings| (&node.name, settings)));
         }
         let newest = all.values().max_by_key(|settings| settings.revision);
-        for (log, shard) in self
-            .logs
-            .iter_mut()
-            .zip(newest.iter().flat_map(|it| &it.log_shards))
-        {
+        for (log, shard) in self.logs.iter_mut().zip(newest.iter().flat_map(|it| &it.log_shards)) {
             log.shard = *shard;
             for replica in &mut log.replicas {
-                replica.retention = by_name
-                    .get(&replica.node)
-                    .map(|it| Retention::of(it, log.group));
+                replica.retention =
+                    by_name.get(&replica.node).map(|it| Retention::of(it, log.group));
                 if log.leader.as_ref() == Some(&replica.node) {
                     log.retention = replica.retention;
                 }

@@ -42,22 +42,11 @@ impl Stalls {
                 let durable = replica.durable.unwrap_or_default().0;
                 let lag = replica.lag_bytes.map(|it| it.0);
                 // A leader knows no lag of a follower that has acknowledged nothing to it.
-                let is_led = || {
-                    log.replicas
-                        .iter()
-                        .any(|it| it.state == ReplicaState::Leader)
-                };
+                let is_led = || log.replicas.iter().any(|it| it.state == ReplicaState::Leader);
                 if lag.map_or_else(is_led, |lag| lag > 0) {
                     let (commit, size) = (log.commit.unwrap_or_default().0, lag);
                     let key = (replica.node.clone(), log.name.clone());
-                    replicas.insert(
-                        key,
-                        Lag {
-                            durable,
-                            commit,
-                            size,
-                        },
-                    );
+                    replicas.insert(key, Lag { durable, commit, size });
                 }
             }
         }
@@ -65,10 +54,7 @@ impl Stalls {
         let names: HashMap<_, _> = names.collect();
         let name = |node| Some(String::clone(names.get(&node)?));
         let links = (survey.health.bad_links()).filter_map(|(from, to)| name(from).zip(name(to)));
-        Self {
-            replicas,
-            links: links.collect(),
-        }
+        Self { replicas, links: links.collect() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,11 +92,7 @@ impl Stalls {
                     callers.join(", ")
                 ));
             }
-            let logs: Vec<_> = self
-                .replicas
-                .iter()
-                .filter(|((node, _), _)| node == name)
-                .collect();
+            let logs: Vec<_> = self.replicas.iter().filter(|((node, _), _)| node == name).collect();
             if let [((_, log), _), others @ ..] = &logs[..] {
                 let lag: Option<u64> = logs.iter().map(|(_, lag)| lag.size).sum();
                 let lag = lag.map_or(String::new(), |lag| show_size(lag) + " ");
@@ -118,9 +100,9 @@ impl Stalls {
                     0 => String::new(),
                     count => format!(" and {count} more"),
                 };
-                survey.reasons.push(format!(
-                    "{name} is {lag}behind in {log}{more}, and is not advancing"
-                ));
+                survey
+                    .reasons
+                    .push(format!("{name} is {lag}behind in {log}{more}, and is not advancing"));
             }
         }
         survey.healthy = survey.reasons.is_empty();

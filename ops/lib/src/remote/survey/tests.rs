@@ -4,11 +4,7 @@ use super::samples::{answer, led, own, survey};
 use super::*;
 
 fn states(survey: &Survey) -> Vec<&str> {
-    survey.logs[0]
-        .replicas
-        .iter()
-        .map(|replica| replica.state.word())
-        .collect()
+    survey.logs[0].replicas.iter().map(|replica| replica.state.word()).collect()
 }
 
 #[test]
@@ -21,10 +17,7 @@ fn a_healthy_cluster_reports_lag_from_the_leader() {
     assert_eq!((log.term, log.commit), (Some(Wide(3)), Some(Wide(9))));
     assert_eq!(log.replicas[2].durable, Some(Wide(8)));
     assert_eq!(log.replicas[2].lag_bytes, Some(Wide(512)));
-    assert_eq!(
-        survey.nodes[0].rtt_us,
-        BTreeMap::from([("node-2".to_string(), 42)])
-    );
+    assert_eq!(survey.nodes[0].rtt_us, BTreeMap::from([("node-2".to_string(), 42)]));
 }
 
 #[test]
@@ -53,10 +46,7 @@ fn a_dead_follower_is_absent_and_makes_the_cluster_unhealthy() {
     answers[1] = answer(2, None);
     let survey = survey(&answers);
     assert_eq!(survey.verdict(), Verdict::Unhealthy);
-    assert_eq!(
-        survey.reasons,
-        ["node-2 is unreachable: connection refused"]
-    );
+    assert_eq!(survey.reasons, ["node-2 is unreachable: connection refused"]);
     // The leader has not noticed yet, and its view takes precedence.
     assert_eq!(states(&survey), ["leader", "follower", "follower"]);
     assert_eq!(survey.nodes[1].timeout_us, None);

@@ -36,8 +36,5 @@ impl Survey {
 
 /// Whether the overview is out of date because the catalog has no quorum.
 pub fn lacks_quorum(overview: &Overview) -> bool {
-    overview
-        .problem
-        .as_ref()
-        .is_some_and(|it| it.contains("quorum"))
+    overview.problem.as_ref().is_some_and(|it| it.contains("quorum"))
 }

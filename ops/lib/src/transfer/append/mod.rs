@@ -123,10 +123,9 @@ impl Source {
                 None if lines.is_ended() => Ready::End,
                 None => Ready::Wait,
             },
-            Self::Generated(generated) => generated
-                .next()
-                .map(Message::new)
-                .map_or(Ready::End, Ready::Record),
+            Self::Generated(generated) => {
+                generated.next().map(Message::new).map_or(Ready::End, Ready::Record)
+            }
         })
     }
 
@@ -192,10 +191,7 @@ impl<'a> Appender<'a> {
     async fn run(mut self, stop: &mut Stop) -> (Tally, Ending) {
         loop {
             let wants_more = self.feed(stop).await;
-            assert!(
-                self.pending.len() <= PENDING_COUNT_MAX,
-                "too many records are pending"
-            );
+            assert!(self.pending.len() <= PENDING_COUNT_MAX, "too many records are pending");
             if self.pending.is_empty()
                 && let Some(ending) = self.ending.take()
             {
@@ -349,9 +345,6 @@ async fn sleep_until_some(instant: Option<Instant>) {
 }
 
 async fn next_outcome(pending: &mut VecDeque<Pending>) -> (Outcome, Option<AppendError>) {
-    let outcome = pending
-        .front_mut()
-        .expect("called only while a record is pending")
-        .await;
+    let outcome = pending.front_mut().expect("called only while a record is pending").await;
     (outcome, pending.pop_front().and_then(|it| it.error()))
 }

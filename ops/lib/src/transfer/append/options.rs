@@ -45,11 +45,7 @@ enum Stamp {
 }
 
 fn parse_stamp(text: &str) -> Result<Stamp, String> {
-    if text == "now" {
-        Ok(Stamp::Now)
-    } else {
-        parse_time(text).map(Stamp::At)
-    }
+    if text == "now" { Ok(Stamp::Now) } else { parse_time(text).map(Stamp::At) }
 }
 
 fn parse_header(text: &str) -> Result<(Bytes, Option<Bytes>), &'static str> {

@@ -30,18 +30,12 @@ pub struct Tally {
 impl Tally {
     /// A tally for input whose first `skipped` records are left out.
     pub fn new(skipped: u64) -> Self {
-        Self {
-            skipped,
-            stored: skipped,
-            ..Self::default()
-        }
+        Self { skipped, stored: skipped, ..Self::default() }
     }
 
     /// Whether the record was committed at or below the offset of the one before it.
     pub(crate) fn is_behind(&self, outcome: Outcome) -> bool {
-        outcome
-            .offset()
-            .is_some_and(|offset| Some(offset) <= self.last)
+        outcome.offset().is_some_and(|offset| Some(offset) <= self.last)
     }
 
     /// How to append the rest of the input.
@@ -56,11 +50,7 @@ impl Tally {
     /// Counts an outcome. Call in input order.
     pub(crate) fn record_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Committed {
-                offset,
-                term,
-                durability,
-            } => {
+            Outcome::Committed { offset, term, durability } => {
                 self.first.get_or_insert(offset);
                 self.last = Some(offset);
                 self.term = Some(term);
@@ -123,10 +113,7 @@ impl Tally {
 
     /// Tells the user to check the log before retrying.
     pub fn unknown_failure(&self, log: &str, why: &str) -> Failure {
-        let cause = format!(
-            "{} may or may not be stored in {log}: {why}",
-            records(self.unknown)
-        );
+        let cause = format!("{} may or may not be stored in {log}: {why}", records(self.unknown));
         if let Some(receipt) = self.receipt() {
             return Failure::new(Exit::Unknown, cause).fix(format!("'ringwood log resolve {log} {receipt}' says how many are; to resume, add that number to --skip {}", self.stored));
         }
@@ -150,21 +137,17 @@ impl Tally {
         let refused = records(self.refused);
         let waited = show_duration(waited);
         let (exit, why, fix) = match reason {
-            NotCommittedReason::NotLeader if !is_reached => (
-                Exit::Unreachable,
-                format!("no node answered for {waited}"),
-                "start the nodes",
-            ),
+            NotCommittedReason::NotLeader if !is_reached => {
+                (Exit::Unreachable, format!("no node answered for {waited}"), "start the nodes")
+            }
             NotCommittedReason::NotLeader => (
                 Exit::NoLeader,
                 format!("the log had no leader for {waited}"),
                 "run 'ringwood status' to check that a majority of nodes is up",
             ),
-            NotCommittedReason::UnknownLog => (
-                Exit::Refused,
-                "there is no such log".into(),
-                "'ringwood status' lists the logs",
-            ),
+            NotCommittedReason::UnknownLog => {
+                (Exit::Refused, "there is no such log".into(), "'ringwood status' lists the logs")
+            }
             NotCommittedReason::RecordTooLarge => (
                 Exit::Refused,
                 "a record is too large".into(),
@@ -180,11 +163,9 @@ impl Tally {
                 format!("the leader was overloaded for {waited}"),
                 "wait, or use a longer --timeout",
             ),
-            NotCommittedReason::Stopping | NotCommittedReason::Transferring => (
-                Exit::Refused,
-                "leadership is being transferred".into(),
-                "wait for the new leader",
-            ),
+            NotCommittedReason::Stopping | NotCommittedReason::Transferring => {
+                (Exit::Refused, "leadership is being transferred".into(), "wait for the new leader")
+            }
             NotCommittedReason::SequenceGap
             | NotCommittedReason::Fenced
             | NotCommittedReason::WindowPassed
@@ -251,11 +232,7 @@ impl Summary<'_> {
 }
 
 fn records(count: u64) -> String {
-    if count == 1 {
-        "1 record".to_string()
-    } else {
-        format!("{count} records")
-    }
+    if count == 1 { "1 record".to_string() } else { format!("{count} records") }
 }
 
 #[cfg(test)]
@@ -263,11 +240,7 @@ mod tests {
     use super::*;
 
     fn committed(offset: u64) -> Outcome {
-        Outcome::Committed {
-            offset,
-            term: 3,
-            durability: Durability::Quorum,
-        }
+        Outcome::Committed { offset, term: 3, durability: Durability::Quorum }
     }
 
     #[test]
@@ -291,38 +264,24 @@ mod tests {
         });
         assert_eq!(json, expected);
         assert!(
-            tally
-                .unknown_failure("log-0", "interrupted")
-                .to_string()
-                .contains("from offset 10 on")
+            tally.unknown_failure("log-0", "interrupted").to_string().contains("from offset 10 on")
         );
     }
 
     #[test]
     fn the_resume_point_follows_the_last_acknowledged_record() {
         let mut tally = Tally::new(10);
-        for outcome in [
-            committed(0),
-            Outcome::Unknown,
-            committed(2),
-            Outcome::Unknown,
-        ] {
+        for outcome in [committed(0), Outcome::Unknown, committed(2), Outcome::Unknown] {
             assert!(!tally.is_behind(outcome));
             tally.record_outcome(outcome);
         }
-        assert_eq!(
-            tally.resume(),
-            "to resume at input record 14, run again with --skip 13"
-        );
+        assert_eq!(tally.resume(), "to resume at input record 14, run again with --skip 13");
         assert!(tally.is_behind(committed(2)));
     }
 
     #[test]
     fn empty_run_reports_zero_records() {
-        assert_eq!(
-            Tally::default().summary("l").text(),
-            "appended 0 records to l\n"
-        );
+        assert_eq!(Tally::default().summary("l").text(), "appended 0 records to l\n");
         let json = serde_json::to_value(Tally::default().summary("l")).expect("plain data");
         assert_eq!(json["first"], serde_json::Value::Null);
     }
@@ -330,15 +289,10 @@ mod tests {
     #[test]
     fn a_missing_leader_and_a_missing_cluster_exit_differently() {
         let failure = |reason, reached| {
-            Tally::default()
-                .refused_failure(reason, Duration::from_secs(30), reached)
-                .exit()
+            Tally::default().refused_failure(reason, Duration::from_secs(30), reached).exit()
         };
         assert_eq!(failure(NotCommittedReason::NotLeader, true), Exit::NoLeader);
-        assert_eq!(
-            failure(NotCommittedReason::NotLeader, false),
-            Exit::Unreachable
-        );
+        assert_eq!(failure(NotCommittedReason::NotLeader, false), Exit::Unreachable);
         assert_eq!(failure(NotCommittedReason::DiskFull, true), Exit::Refused);
     }
 }

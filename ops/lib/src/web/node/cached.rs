@@ -25,10 +25,7 @@ pub(super) struct Cached<T> {
 
 impl<T> Default for Cached<T> {
     fn default() -> Self {
-        Self {
-            requested: Notify::new(),
-            entry: watch::Sender::new(None),
-        }
+        Self { requested: Notify::new(), entry: watch::Sender::new(None) }
     }
 }
 
@@ -104,10 +101,7 @@ mod tests {
         assert_eq!(cached.latest(), None);
         let (first, second) = tokio::join!(cached.get(LONG), cached.get(LONG));
         tokio::time::sleep(Duration::from_millis(5)).await;
-        assert_eq!(
-            [first, second, cached.get(LONG).await],
-            [1; 3].map(|it| Some(Arc::new(it)))
-        );
+        assert_eq!([first, second, cached.get(LONG).await], [1; 3].map(|it| Some(Arc::new(it))));
         cached.set(0, Duration::ZERO);
         assert_eq!(cached.get(LONG).await, Some(Arc::new(2)));
     }

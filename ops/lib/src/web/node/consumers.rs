@@ -62,10 +62,7 @@ pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lag
 pub(super) async fn run(context: Arc<Context>) {
     let for_metrics = async {
         loop {
-            let mut session = context
-                .lags
-                .open(&context.client, SCRAPE_IDLE_TIMEOUT)
-                .await;
+            let mut session = context.lags.open(&context.client, SCRAPE_IDLE_TIMEOUT).await;
             while session.is_wanted().await {
                 session.set(load(&session.client).await.map(lags_of), LAGS_LIFETIME);
             }
@@ -91,13 +88,7 @@ async fn load(client: &Client) -> Result<Vec<ConsumerGroup>, String> {
 
 fn lags_of(all: Vec<ConsumerGroup>) -> Lags {
     let (mut groups, mut topics, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
-    for ConsumerGroup {
-        name,
-        state,
-        partitions: offsets,
-        ..
-    } in &all
-    {
+    for ConsumerGroup { name, state, partitions: offsets, .. } in &all {
         let is_rebalancing = !matches!(state.as_str(), "Stable" | "Empty");
         groups.extend(total_lag(offsets).map(|lag| (name.clone(), lag, is_rebalancing)));
         let by_topic = offsets.chunk_by(|a, b| a.topic == b.topic);

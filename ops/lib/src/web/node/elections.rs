@@ -62,18 +62,12 @@ impl RecentElections {
             survey.logs.iter().map(|it| (it.group, &it.name)).collect();
         let nodes: HashMap<u64, &String> =
             survey.nodes.iter().map(|it| (it.id.0, &it.name)).collect();
-        let name = |id: NodeId| {
-            nodes
-                .get(&id.0)
-                .map_or("a removed node", |it| it)
-                .to_owned()
-        };
+        let name = |id: NodeId| nodes.get(&id.0).map_or("a removed node", |it| it).to_owned();
         let now = unix_ms();
         for (leader, elections) in answers {
             for election in elections {
                 let (group, term) = (election.group.0, election.term.0);
-                self.rows
-                    .retain(|row| (row.group, row.term) != (group, term));
+                self.rows.retain(|row| (row.group, row.term) != (group, term));
                 self.rows.push(ElectionRow {
                     group,
                     at_ms: now.saturating_sub(election.age_ms),

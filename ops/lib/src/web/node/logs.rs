@@ -52,10 +52,7 @@ impl Logs {
 
     fn topic_row(&self, topic: &Topic<'_>) -> Value {
         let size: Option<u64> = topic.partitions.iter().map(|it| it.size).sum();
-        let led = self
-            .partitions(topic)
-            .flatten()
-            .filter(|it| it.leader.is_some());
+        let led = self.partitions(topic).flatten().filter(|it| it.leader.is_some());
         json!({
             "name": topic.name,
             "partition_count": topic.partitions.len(),
@@ -95,23 +92,14 @@ fn settings(log: &Log, view: Option<&LogView>) -> Vec<(&'static str, String)> {
     let mut all = vec![("Shard", log.shard.to_string())];
     all.extend(log.retention.map(|it| ("Retention", it.text())));
     let Some(view) = view else { return all };
-    all.extend(
-        view.wanted_replicas
-            .map(|it| ("Wanted replicas", it.to_string())),
-    );
+    all.extend(view.wanted_replicas.map(|it| ("Wanted replicas", it.to_string())));
     let it = view.compaction;
     all.push(("Compaction", if it.is_on() { "on" } else { "off" }.into()));
     if it.is_on() {
         all.extend([
             ("Tombstones are kept for", time(it.tombstone_millis())),
-            (
-                "Minimum compaction lag",
-                it.lag_min_ms.map_or("off".into(), time),
-            ),
-            (
-                "Maximum compaction lag",
-                it.lag_max_ms.map_or("off".into(), time),
-            ),
+            ("Minimum compaction lag", it.lag_min_ms.map_or("off".into(), time)),
+            ("Maximum compaction lag", it.lag_max_ms.map_or("off".into(), time)),
             ("Minimum dirty ratio", it.dirty_ratio().to_string()),
         ]);
     }
@@ -126,11 +114,7 @@ pub(super) async fn topics(
     let logs = &context.cluster.value().await?.logs;
     let mut topics = topic::all(logs.catalog()?);
     topics.retain(|it| context.shows(&principal, Kind::Topic, it.name));
-    Ok(Json(listing.select(
-        topics,
-        |it| [it.name],
-        |it| logs.topic_row(&it),
-    )))
+    Ok(Json(listing.select(topics, |it| [it.name], |it| logs.topic_row(&it))))
 }
 
 pub(super) async fn topic(

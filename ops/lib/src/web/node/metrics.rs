@@ -419,11 +419,8 @@ mod tests {
 
     #[test]
     fn the_largest_cluster_has_at_most_2500_series_which_include_the_worst_cases() {
-        let node = |id| Node {
-            name: format!("n{id}"),
-            address: String::new(),
-            avoids_leading: false,
-        };
+        let node =
+            |id| Node { name: format!("n{id}"), address: String::new(), avoids_leading: false };
         let link = |id| PeerObservation {
             is_connected: true,
             rtt: Nanos(1_000),
@@ -439,15 +436,10 @@ mod tests {
                 shard_count: 16,
                 move_rate_limit: None,
                 archive: Some(<_>::default()),
-                nodes: (1..=1_000)
-                    .map(|id| (NodeId(id), node(id).into()))
-                    .collect(),
+                nodes: (1..=1_000).map(|id| (NodeId(id), node(id).into())).collect(),
                 logs: (0..=10_000)
                     .map(|id| {
-                        (
-                            GroupId(id),
-                            Log::new(&format!("l{id}"), ShardId(0), Vec::new()).into(),
-                        )
+                        (GroupId(id), Log::new(&format!("l{id}"), ShardId(0), Vec::new()).into())
                     })
                     .collect(),
                 next_group: GroupId(10_001),
@@ -501,10 +493,7 @@ mod tests {
                 ..Counters::default()
             })),
             consumers: Some(Lags {
-                groups: (0..5_000)
-                    .rev()
-                    .map(|it| (format!("g{it}"), it, false))
-                    .collect(),
+                groups: (0..5_000).rev().map(|it| (format!("g{it}"), it, false)).collect(),
                 topics: vec![Default::default(); SERIES_COUNT_MAX],
                 partitions: vec![Default::default(); SERIES_COUNT_MAX],
             }),

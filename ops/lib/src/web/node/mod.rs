@@ -91,12 +91,7 @@ pub fn start(
 ) -> io::Result<Server> {
     let address = socket.local_addr()?.ip();
     hosts.extend(node.observer().host());
-    hosts.push(
-        rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned(),
-    );
+    hosts.push(rustix::system::uname().nodename().to_string_lossy().into_owned());
     let context = Arc::new(Context {
         observer: node.observer(),
         topology: node.watch_topology(),
@@ -132,10 +127,8 @@ pub fn start(
             .route("/api/topics", get(logs::topics))
             .route("/api/topic", get(logs::topic))
             .with_state(Arc::clone(&context));
-        let data = access::restrict(
-            data.merge(assets::routes(assets::LIVE)),
-            context.security.clone(),
-        );
+        let data =
+            access::restrict(data.merge(assets::routes(assets::LIVE)), context.security.clone());
         // A kubelet has no client certificate.
         let probes = Router::new()
             .route("/livez", get(livez))
@@ -143,9 +136,7 @@ pub fn start(
             .route("/readyz/rollout", get(rollout::probe))
             .with_state(context);
         let not_found = "not found; try /, /metrics, /livez or /readyz\n";
-        guard::protect(data, hosts)
-            .merge(probes)
-            .fallback((StatusCode::NOT_FOUND, not_found))
+        guard::protect(data, hosts).merge(probes).fallback((StatusCode::NOT_FOUND, not_found))
     })
 }
 
@@ -162,10 +153,7 @@ fn unavailable(cause: &str) -> Refusal {
 }
 
 fn not_found(kind: &str, name: &str) -> Refusal {
-    (
-        StatusCode::NOT_FOUND,
-        format!("there is no {kind} {name:?}\n"),
-    )
+    (StatusCode::NOT_FOUND, format!("there is no {kind} {name:?}\n"))
 }
 
 impl Context {
@@ -178,12 +166,7 @@ impl Context {
     ) -> Result<(), Refusal> {
         let need = Need::On(Right::Read, resource, name);
         let checked = self.security.policy().check(principal, need);
-        checked.map_err(|it| {
-            (
-                StatusCode::FORBIDDEN,
-                format!("{}; {}\n", it.reason, it.fix),
-            )
-        })
+        checked.map_err(|it| (StatusCode::FORBIDDEN, format!("{}; {}\n", it.reason, it.fix)))
     }
 
     /// As on the Kafka port, any grant on a topic or a group shows it, and so does an ACL to describe it.
@@ -232,11 +215,7 @@ async fn metrics(
         revoked_count: context.security.policy().revoked_certificates().len(),
         certificates: context.security.expiries(),
     };
-    Ok((
-        [(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
-        scrape.text(),
-    )
-        .into_response())
+    Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], scrape.text()).into_response())
 }
 
 async fn cluster(
@@ -251,7 +230,5 @@ async fn cluster(
 
 async fn identity(State(context): State<Arc<Context>>) -> Reply {
     let cluster = context.observation().await?.cluster;
-    Ok(Json(
-        json!({ "cluster": *cluster, "name": context.observer.name }),
-    ))
+    Ok(Json(json!({ "cluster": *cluster, "name": context.observer.name })))
 }

@@ -175,10 +175,7 @@ fn select<T, F: IntoIterator<Item: AsRef<str>>, R: Serialize>(
 ) -> Value {
     let query = query.trim().as_bytes();
     let contains = |text: F::Item| {
-        text.as_ref()
-            .as_bytes()
-            .windows(query.len())
-            .any(|it| it.eq_ignore_ascii_case(query))
+        text.as_ref().as_bytes().windows(query.len()).any(|it| it.eq_ignore_ascii_case(query))
     };
     let mut matching = Vec::from_iter(rows);
     let total = matching.len();
@@ -231,13 +228,7 @@ fn node_rows(survey: &Survey, overview: &Overview) -> Vec<NodeRow> {
     let mut rows: Vec<NodeRow> = rows.collect();
     rows.sort_by_cached_key(|it| {
         let is_active = it.state.is_none_or(|state| state == MemberState::Active);
-        (
-            it.reachable,
-            it.alarms == 0,
-            is_active,
-            it.name.len(),
-            it.name.clone(),
-        )
+        (it.reachable, it.alarms == 0, is_active, it.name.len(), it.name.clone())
     });
     rows
 }
@@ -251,11 +242,7 @@ impl LogRow {
             term: log.term,
             end_offset: log.end_offset,
             size_bytes: log.size_bytes,
-            lag_bytes: log
-                .replicas
-                .iter()
-                .filter_map(|it| Some(it.lag_bytes?.0))
-                .max(),
+            lag_bytes: log.replicas.iter().filter_map(|it| Some(it.lag_bytes?.0)).max(),
             replicas: replicas.collect(),
         }
     }
@@ -285,10 +272,7 @@ mod tests {
             (&first["nodes"]["total"], &first["logs"]["total"]),
             (&json!(1_000), &json!(10_000))
         );
-        assert_eq!(
-            first["summary"]["reasons"][0],
-            "node-777 is unreachable: timed out"
-        );
+        assert_eq!(first["summary"]["reasons"][0], "node-777 is unreachable: timed out");
         assert_eq!(first["nodes"]["rows"][0]["name"], "node-777");
         assert!(first["logs"]["rows"][0].to_string().contains("node-777"));
 

@@ -69,15 +69,7 @@ pub(super) async fn page(
     Extension(principal): Extension<Principal>,
     Query(selection): Query<Selection>,
 ) -> Reply {
-    let Selection {
-        log,
-        from,
-        time,
-        before,
-        follow,
-        offset,
-        ..
-    } = &selection;
+    let Selection { log, from, time, before, follow, offset, .. } = &selection;
     if [from, before, follow, offset].into_iter().flatten().count() + time.iter().count() > 1 {
         let text = "give only one of from, time, before, follow and offset\n";
         return Err((StatusCode::BAD_REQUEST, text.into()));
@@ -122,9 +114,7 @@ async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchErro
     let ends = client.ends(id).await?;
     let end = ends.stable_end.max(first);
     let clamp = |offset: u64| offset.clamp(first, end);
-    let size_max = selection
-        .offset
-        .map_or(VALUE_SIZE_MAX, |_| SINGLE_VALUE_SIZE_MAX);
+    let size_max = selection.offset.map_or(VALUE_SIZE_MAX, |_| SINGLE_VALUE_SIZE_MAX);
     let show = |it: &StoredMessage| shown::record(it.offset, &it.message, size_max);
     let text = selection.text.as_deref().map(Finder::new);
     let is_wanted = |StoredMessage { message, .. }: &StoredMessage| {

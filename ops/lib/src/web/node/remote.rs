@@ -57,12 +57,7 @@ impl<T> Remote<T> {
             self.0.wanted().await;
             match builder.clone().connect().await {
                 Ok(client) => {
-                    return Session {
-                        client,
-                        remote: self,
-                        idle_timeout,
-                        started_at: None,
-                    };
+                    return Session { client, remote: self, idle_timeout, started_at: None };
                 }
                 Err(error) => {
                     (self.0).set(Err(format!("cannot reach the node: {error}")), RETRY_PAUSE)

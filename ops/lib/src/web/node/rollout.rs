@@ -48,9 +48,6 @@ pub(super) async fn probe(State(context): State<Arc<Context>>) -> Result<&'stati
 /// The node's own name shows that the resolver works.
 fn is_pod_missing(me: NodeId, topology: &Topology, resolves: impl Fn(&str) -> bool) -> bool {
     let mut others = topology.nodes.iter().filter(|(id, _)| **id != me);
-    topology
-        .nodes
-        .get(&me)
-        .is_some_and(|it| resolves(&it.address))
+    topology.nodes.get(&me).is_some_and(|it| resolves(&it.address))
         && others.any(|(_, it)| !resolves(&it.address))
 }

@@ -85,10 +85,7 @@ impl Watch {
     }
 
     fn sample(&mut self, now: Instant, survey: &Survey) {
-        let ends = survey
-            .logs
-            .iter()
-            .filter_map(|log| Some((log.group, log.end_offset?.0)));
+        let ends = survey.logs.iter().filter_map(|log| Some((log.group, log.end_offset?.0)));
         let mut ends: HashMap<u32, u64> = ends.collect();
         if let Some((then, before)) = &self.ends {
             let mut records = 0;
@@ -98,12 +95,7 @@ impl Watch {
                 *end = before.max(*end);
                 records += *end - before;
             }
-            let stages = || {
-                survey
-                    .nodes
-                    .iter()
-                    .filter_map(|node| node.stages.get("quorum"))
-            };
+            let stages = || survey.nodes.iter().filter_map(|node| node.stages.get("quorum"));
             let micros =
                 |nanos: Option<u64>| nanos.filter(|it| *it > 0).map(|it| it.div_ceil(1_000));
             if self.samples.len() == SAMPLE_COUNT_MAX {
@@ -120,16 +112,12 @@ impl Watch {
     }
 
     fn report_stalls(&mut self, now: Instant, survey: &mut Survey) {
-        if let Some((_, stalls)) = self
-            .suspected
-            .take_if(|(since, _)| now - *since >= STALL_TIMEOUT)
+        if let Some((_, stalls)) =
+            self.suspected.take_if(|(since, _)| now - *since >= STALL_TIMEOUT)
         {
             self.confirmed = Some(stalls);
         }
-        self.suspected
-            .get_or_insert_with(|| (now, Stalls::of(survey)))
-            .1
-            .confirm(survey);
+        self.suspected.get_or_insert_with(|| (now, Stalls::of(survey))).1.confirm(survey);
         if let Some(stalls) = &mut self.confirmed {
             stalls.confirm(survey);
             stalls.report(survey);

@@ -22,10 +22,7 @@ const PHRASES: &[(&str, &str)] = &[
     ("offsets|lag", "consumer describe"),
     ("compact|compaction", "log trim|log alter"),
     ("cluster config", "cluster show|cluster set"),
-    (
-        "cluster maintenance|node stop|node restart",
-        "node drain|node safe-to-stop",
-    ),
+    ("cluster maintenance|node stop|node restart", "node drain|node safe-to-stop"),
     ("node start|node run", "serve"),
     ("cluster create|node create|node join|member join", "init"),
     ("user add|user create", "user grant|user password"),
@@ -75,9 +72,7 @@ pub(super) fn commands(root: &Command, line: &[String], unknown: &str) -> Vec<St
     let Some(at) = line.iter().position(|word| word == unknown) else {
         return Vec::new();
     };
-    let noun = line[..at]
-        .iter()
-        .find(|it| root.find_subcommand(it).is_some());
+    let noun = line[..at].iter().find(|it| root.find_subcommand(it).is_some());
     let unknown = unknown.to_lowercase();
     let next = line.get(at + 1).filter(|it| !it.starts_with('-'));
     let (first, second) = match noun {
@@ -86,8 +81,7 @@ pub(super) fn commands(root: &Command, line: &[String], unknown: &str) -> Vec<St
     };
     let exists = |command: &String| {
         let mut path = command.split(' ').filter(|it| !it.starts_with('-'));
-        path.try_fold(root, |parent, name| parent.find_subcommand(name))
-            .is_some()
+        path.try_fold(root, |parent, name| parent.find_subcommand(name)).is_some()
     };
     let mut attempts = Vec::new();
     if let Some(second) = second {
@@ -97,9 +91,7 @@ pub(super) fn commands(root: &Command, line: &[String], unknown: &str) -> Vec<St
         attempts.push(under(root, &nouns(second), first));
     }
     // The unknown word alone, or the word after another name for a noun.
-    let is_noun = nouns(first)
-        .iter()
-        .any(|it| root.find_subcommand(it).is_some());
+    let is_noun = nouns(first).iter().any(|it| root.find_subcommand(it).is_some());
     let last_words = [second.filter(|_| is_noun), noun.is_none().then_some(first)];
     for word in last_words.into_iter().flatten() {
         attempts.push(phrase(word));
@@ -114,47 +106,32 @@ pub(super) fn commands(root: &Command, line: &[String], unknown: &str) -> Vec<St
             attempts.push(anywhere.into_iter().take(3).collect());
         }
     }
-    let existing = attempts
-        .into_iter()
-        .map(|it| it.into_iter().filter(exists).collect());
+    let existing = attempts.into_iter().map(|it| it.into_iter().filter(exists).collect());
     let found = existing.into_iter().find(|it: &Vec<String>| !it.is_empty());
     found.unwrap_or_default()
 }
 
 fn singular(word: &str) -> &str {
-    word.strip_suffix('s')
-        .filter(|it| it.len() > 1 && !it.ends_with('u'))
-        .unwrap_or(word)
+    word.strip_suffix('s').filter(|it| it.len() > 1 && !it.ends_with('u')).unwrap_or(word)
 }
 
 fn phrase(typed: &str) -> Vec<String> {
-    let found = PHRASES
-        .iter()
-        .filter(|(all, _)| all.split('|').any(|it| it == typed));
-    found
-        .flat_map(|(_, meant)| meant.split('|'))
-        .map(String::from)
-        .collect()
+    let found = PHRASES.iter().filter(|(all, _)| all.split('|').any(|it| it == typed));
+    found.flat_map(|(_, meant)| meant.split('|')).map(String::from).collect()
 }
 
 /// The names that a word may stand for, the closest first.
 fn nouns(word: &str) -> Vec<&str> {
     let word = singular(word);
-    let others = NOUNS
-        .iter()
-        .filter(|(_, words)| words.split(' ').any(|it| it == word));
-    std::iter::once(word)
-        .chain(others.map(|(noun, _)| *noun))
-        .collect()
+    let others = NOUNS.iter().filter(|(_, words)| words.split(' ').any(|it| it == word));
+    std::iter::once(word).chain(others.map(|(noun, _)| *noun)).collect()
 }
 
 /// The first of `nouns` that has this verb or one that means the same, with that verb.
 fn under(root: &Command, nouns: &[&str], verb: &str) -> Vec<String> {
     let same = VERBS.iter().find(|all| all.split(' ').any(|it| it == verb));
-    let verbs: Vec<&str> = [verb]
-        .into_iter()
-        .chain(same.into_iter().flat_map(|it| it.split(' ')))
-        .collect();
+    let verbs: Vec<&str> =
+        [verb].into_iter().chain(same.into_iter().flat_map(|it| it.split(' '))).collect();
     let found = nouns.iter().find_map(|name| {
         let noun = root.find_subcommand(name)?;
         // `log produce` means `append`, not a topic's verb.
@@ -215,19 +192,9 @@ mod tests {
             ("user add alice", "user grant"),
             ("lease grant 60", "lease acquire"),
         ] {
-            assert_eq!(
-                meant(typed).first().map(String::as_str),
-                Some(command),
-                "{typed}"
-            );
+            assert_eq!(meant(typed).first().map(String::as_str), Some(command), "{typed}");
         }
-        for typed in [
-            "frobnicate",
-            "statsu",
-            "log craete",
-            "cert delete",
-            "log orders",
-        ] {
+        for typed in ["frobnicate", "statsu", "log craete", "cert delete", "log orders"] {
             assert_eq!(meant(typed), [""; 0], "{typed}");
         }
     }

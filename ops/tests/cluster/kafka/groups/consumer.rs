@@ -64,10 +64,7 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
     let mut brokers = start(&format!("--http {http}"));
     let raw = &mut Member::new(brokers.connect("n1"), "g", None).raw;
     let joined = raw.call(1, &join("m"));
-    assert_eq!(
-        joined.assignment.unwrap().topic_partitions[0].partitions,
-        [0]
-    );
+    assert_eq!(joined.assignment.unwrap().topic_partitions[0].partitions, [0]);
     let group = brokers.fleet.json("consumer describe g");
     let client = &group["clients"][0];
     assert_eq!(
@@ -79,12 +76,7 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
         ]),
         json!(["Stable", "consumer", "m", "127.0.0.1"])
     );
-    assert!(
-        brokers
-            .fleet
-            .run("consumer list")
-            .contains("Stable  consumer")
-    );
+    assert!(brokers.fleet.run("consumer list").contains("Stable  consumer"));
     brokers.fleet.fails(5, "consumer delete g --yes", "member");
 
     let raw = &mut Member::new(brokers.connect("n1"), "g", None).raw;
@@ -117,20 +109,14 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
 #[test]
 fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
     let Some(old) = release("0.1.2") else { return };
-    let (mut fleet, broker) = (
-        Fleet::start_with(&old, 1, "--logs t-0 --shards 1"),
-        unused_address(),
-    );
+    let (mut fleet, broker) =
+        (Fleet::start_with(&old, 1, "--logs t-0 --shards 1"), unused_address());
     fleet.kill("n1");
     fleet.binary = current().into();
     let log = fleet.dir("server.log");
     let mut serve = fleet.command(&format!("serve n1 --spin never --kafka {broker}"));
-    let serve = serve
-        .stdout(Stdio::null())
-        .stderr(std::fs::File::create(&log).unwrap());
-    fleet
-        .running
-        .insert("n1".into(), Served(serve.spawn().unwrap()));
+    let serve = serve.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap());
+    fleet.running.insert("n1".into(), Served(serve.spawn().unwrap()));
     fleet.await_health();
     let raw = &mut Member::new(Raw::connect(&broker), "g", None).raw;
     let share = raw.call(1, &ShareGroupHeartbeatRequest::default());
@@ -140,20 +126,12 @@ fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
     // The header of a StreamsGroupHeartbeat.
     let mut streams = Raw::connect(&broker);
     streams.write(b"\0\0\0\x0b\0\x58\0\0\0\0\0\x01\0\0\0");
-    for cause in [
-        "needs feature level 3",
-        "no share groups",
-        "no streams groups",
-    ] {
-        eventually(cause, || {
-            std::fs::read_to_string(&log).unwrap().contains(cause)
-        });
+    for cause in ["needs feature level 3", "no share groups", "no streams groups"] {
+        eventually(cause, || std::fs::read_to_string(&log).unwrap().contains(cause));
     }
 
     fleet.run("cluster upgrade");
-    eventually("the member joins", || {
-        raw.call(1, &join("m")).error_code == 0
-    });
+    eventually("the member joins", || raw.call(1, &join("m")).error_code == 0);
     fleet.binary = old;
     assert_eq!(fleet.json("consumer describe g")["members"], json!(["m"]));
     fleet.fails(5, "consumer seek g --topic t --to end", "member");

@@ -12,12 +12,8 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     let mut brokers = start(NO_DELAY);
     let fleet = &brokers.fleet;
     let member = |group| Member::new(brokers.connect("n1"), group, None);
-    let timed = (0..6).map(|it| {
-        format!(
-            "{{\"text\":\"\",\"timestamp_ms\":{}}}\n",
-            it * 10u64.pow(12)
-        )
-    });
+    let timed =
+        (0..6).map(|it| format!("{{\"text\":\"\",\"timestamp_ms\":{}}}\n", it * 10u64.pow(12)));
     fleet.feed("topic produce t --input json", &String::from_iter(timed));
     fleet.run("log trim t-0 --before 1");
     // The log of groups does not exist yet.
@@ -32,12 +28,9 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     let plan = fleet.json("consumer seek g --to end --dry-run");
     let expected = json!([{ "topic": "t", "partition": 0, "old": "3", "new": "6" }]);
     assert_eq!(plan["partitions"], expected);
-    for (target, offset) in [
-        ("--by -1", 2),
-        ("--by 1k", 6),
-        ("--to start", 1),
-        ("--to-time @3500000000", 4),
-    ] {
+    for (target, offset) in
+        [("--by -1", 2), ("--by 1k", 6), ("--to start", 1), ("--to-time @3500000000", 4)]
+    {
         fleet.run(&format!("consumer seek g {target}"));
         assert_eq!(member("g").offsets(), [format!("t={offset}")], "{target}");
     }
@@ -56,12 +49,7 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     runtime.enable_all().build().unwrap().block_on(async {
         use ringwood_kafka::{EditError, GroupEdit, Seek, edit_group};
         let client = fleet.client().await;
-        let seeks = [Seek {
-            topic: "t".into(),
-            partition: 0,
-            old: Some(2),
-            new: 0,
-        }];
+        let seeks = [Seek { topic: "t".into(), partition: 0, old: Some(2), new: 0 }];
         let result = edit_group(&client, "busy", GroupEdit::Seek(&seeks)).await;
         assert!(matches!(result, Err(EditError::HasMembers)), "{result:?}");
         let result = edit_group(&client, "g", GroupEdit::Seek(&seeks)).await;
@@ -99,8 +87,5 @@ fn a_paused_coordinator_cannot_undo_a_seek() {
     fleet.signal(&old, Signal::CONT);
     assert!(stale.commit(9, "t", 2).is_err());
     let new = await_coordinator(&brokers, |name| name != old);
-    assert_eq!(
-        Member::new(brokers.connect(&new), "g", None).offsets(),
-        ["t=3"]
-    );
+    assert_eq!(Member::new(brokers.connect(&new), "g", None).offsets(), ["t=3"]);
 }

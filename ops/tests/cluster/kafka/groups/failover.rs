@@ -79,10 +79,7 @@ fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before(
     let address = format!("{}:{}", found.host, found.port);
     assert_eq!(address, brokers.addresses[&third]);
     member.raw = brokers.connect(&third);
-    assert_eq!(
-        (member.heartbeat(), member.offsets()),
-        (Ok(()), vec!["t=2".into()])
-    );
+    assert_eq!((member.heartbeat(), member.offsets()), (Ok(()), vec!["t=2".into()]));
 }
 
 #[test]
@@ -114,11 +111,7 @@ fn a_replaced_coordinator_that_is_still_alive_gives_no_stale_answer() {
     let fetched = stale[0].receive::<OffsetFetchRequest>(7).unwrap();
     let heard = stale[1].receive::<HeartbeatRequest>(4).unwrap();
     let described = stale[2].receive::<DescribeGroupsRequest>(5).unwrap();
-    let codes = [
-        fetched.error_code,
-        heard.error_code,
-        described.groups[0].error_code,
-    ];
+    let codes = [fetched.error_code, heard.error_code, described.groups[0].error_code];
     assert_eq!(codes.map(result), [Err(Code::NotCoordinator); 3]);
 }
 

@@ -32,10 +32,9 @@ fn a_monitor_follows_commits_past_the_records_of_transactions_and_a_trim() {
     let mut monitor = brokers.connect("n1");
     tool.commit(8, "t", 1).unwrap();
     // These leave records that the view does not have.
-    for (timeout, expected) in [
-        (3_600_000, Ok(())),
-        (3_600_001, Err(Code::InvalidTransactionTimeout)),
-    ] {
+    for (timeout, expected) in
+        [(3_600_000, Ok(())), (3_600_001, Err(Code::InvalidTransactionTimeout))]
+    {
         let init = InitProducerIdRequest::default()
             .with_transactional_id(Some(text("flink")))
             .with_transaction_timeout_ms(timeout);
@@ -58,9 +57,7 @@ fn a_monitor_follows_commits_past_the_records_of_transactions_and_a_trim() {
     let mut both = fetch(TOPIC, &[end], 1 << 20);
     both.topics.extend(fetch("t", &[0], 100).topics);
     let topics = monitor.call(12, &both).responses;
-    let counts = topics
-        .iter()
-        .map(|it| (it.topic.as_str(), records(&it.partitions[0]).len()));
+    let counts = topics.iter().map(|it| (it.topic.as_str(), records(&it.partitions[0]).len()));
     assert_eq!(Vec::from_iter(counts), [("t", 1), (TOPIC, 0)]);
 
     (brokers.fleet).run(&format!("log trim __kafka_groups --before {}", next / 32));
@@ -76,8 +73,5 @@ fn a_monitor_follows_commits_past_the_records_of_transactions_and_a_trim() {
         monitor.produce(TOPIC, 0, record("real")).error_code == 0
     });
     let real = monitor.call(12, &fetch(TOPIC, &[0], 100));
-    assert_eq!(
-        records(&real.responses[0].partitions[0])[0].value,
-        Some("real".into())
-    );
+    assert_eq!(records(&real.responses[0].partitions[0])[0].value, Some("real".into()));
 }

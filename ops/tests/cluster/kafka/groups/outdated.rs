@@ -45,14 +45,10 @@ impl Group {
             "consumer" => eventually("the member has the partition", || {
                 let request = join("m").with_group_id(text(it.group));
                 let request = request.with_subscribed_topic_names(Some(vec![text(&self.topic)]));
-                let reply = it
-                    .raw
-                    .call(1, &request.with_member_epoch(it.generation.max(0)));
+                let reply = it.raw.call(1, &request.with_member_epoch(it.generation.max(0)));
                 assert_eq!(reply.error_code, 0);
                 (it.id, it.generation) = (text("m"), reply.member_epoch);
-                reply
-                    .assignment
-                    .is_some_and(|it| !it.topic_partitions.is_empty())
+                reply.assignment.is_some_and(|it| !it.topic_partitions.is_empty())
             }),
             _ => {}
         }
@@ -73,10 +69,7 @@ impl Group {
 }
 
 fn produce(fleet: &Fleet, topic: &str, count: i64) {
-    fleet.feed(
-        &format!("topic produce {topic}"),
-        &"x\n".repeat(count as usize),
-    );
+    fleet.feed(&format!("topic produce {topic}"), &"x\n".repeat(count as usize));
 }
 
 fn cause(event: &str, brokers: &mut Brokers, topics: &[String; 2]) {
@@ -92,8 +85,7 @@ fn cause(event: &str, brokers: &mut Brokers, topics: &[String; 2]) {
         let journals = dirs.each_ref().map(|it| it.join("journal-0"));
         let counts = journals.each_ref().map(|it| places(it, "flush").len());
         (0..3).for_each(|_| _ = fleet.feed("append a", "lost\n"));
-        dirs.iter()
-            .for_each(|it| eventually("the journal is marked", || is_marked_durable(it)));
+        dirs.iter().for_each(|it| eventually("the journal is marked", || is_marked_durable(it)));
         fleet.running.clear();
         for (journal, count) in journals.iter().zip(counts) {
             let lost = places(journal, "flush").into_iter().skip(count);
@@ -110,9 +102,7 @@ fn cause(event: &str, brokers: &mut Brokers, topics: &[String; 2]) {
             "topic create {list} -c remote.storage.enable=true -c local.retention.ms=2"
         ));
         topics.iter().for_each(|it| produce(&other, it, KEPT));
-        topics
-            .iter()
-            .for_each(|it| other.await_eviction(&format!("{it}-0")));
+        topics.iter().for_each(|it| other.await_eviction(&format!("{it}-0")));
     } else {
         fleet.run("backup create ./backups");
     }
@@ -138,9 +128,7 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
     let reused = pairs.each_ref().map(|it| &*it[1]).join(" ");
     brokers.fleet.run(&format!("topic create {reused}"));
     brokers.fleet.run(&format!("topic delete {reused} --yes"));
-    brokers
-        .fleet
-        .run(&format!("topic create {}", pairs.concat().join(" ")));
+    brokers.fleet.run(&format!("topic create {}", pairs.concat().join(" ")));
     let mut wrong = Vec::new();
     for ((event, running, stopped), topics) in EVENTS.into_iter().zip(&pairs) {
         let mut groups = Vec::new();
@@ -150,36 +138,21 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
             let epoch = records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
             for kind in ["classic", "consumer", "manual", "stopped"] {
                 // Without a membership, only an epoch above 0 shows that a commit is late.
-                for epoch in [epoch, -1]
-                    .into_iter()
-                    .filter(|it| kind != "manual" || *it > 0)
-                {
+                for epoch in [epoch, -1].into_iter().filter(|it| kind != "manual" || *it > 0) {
                     let name = format!("{topic} {kind} {epoch}").leak();
-                    let (member, topic) = (
-                        Member::new(brokers.connect("n1"), name, None),
-                        topic.clone(),
-                    );
-                    let mut group = Group {
-                        member,
-                        topic,
-                        kind,
-                    };
+                    let (member, topic) =
+                        (Member::new(brokers.connect("n1"), name, None), topic.clone());
+                    let mut group = Group { member, topic, kind };
                     group.member.leader_epoch = epoch;
                     group.join();
-                    group
-                        .commit(if kind == "stopped" { READ } else { KEPT })
-                        .unwrap();
+                    group.commit(if kind == "stopped" { READ } else { KEPT }).unwrap();
                     groups.push(group);
                 }
             }
         }
         cause(event, &mut brokers, topics);
-        topics
-            .iter()
-            .for_each(|it| produce(&brokers.fleet, it, END));
-        eventually("it coordinates", || {
-            coordinates(&mut brokers.connect("n1"), "g")
-        });
+        topics.iter().for_each(|it| produce(&brokers.fleet, it, END));
+        eventually("it coordinates", || coordinates(&mut brokers.connect("n1"), "g"));
         for mut group in groups {
             group.member.raw = brokers.connect("n1");
             let is_running = group.kind != "stopped";
@@ -209,16 +182,9 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
 }
 
 fn group_of(brokers: &Brokers, assignor: &'static str, kind: &'static str) -> Group {
-    let (mut member, topic) = (
-        Member::new(brokers.connect("n1"), assignor, None),
-        "t".into(),
-    );
+    let (mut member, topic) = (Member::new(brokers.connect("n1"), assignor, None), "t".into());
     member.assignor = assignor;
-    let mut group = Group {
-        member,
-        topic,
-        kind,
-    };
+    let mut group = Group { member, topic, kind };
     group.join();
     group
 }
@@ -229,10 +195,8 @@ fn a_member_that_seeks_past_unread_records_goes_back_to_them() {
     let topics = ["t", "u"].map(String::from);
     brokers.fleet.run("topic create t u");
     produce(&brokers.fleet, "t", READ);
-    let kinds = [
-        ("range", Code::RebalanceInProgress),
-        ("cooperative-sticky", Code::UnknownMemberId),
-    ];
+    let kinds =
+        [("range", Code::RebalanceInProgress), ("cooperative-sticky", Code::UnknownMemberId)];
     let mut groups = kinds.map(|(assignor, code)| {
         let mut group = group_of(&brokers, assignor, "classic");
         group.commit(1).unwrap();
@@ -240,9 +204,7 @@ fn a_member_that_seeks_past_unread_records_goes_back_to_them() {
     });
     cause("restore", &mut brokers, &topics);
     produce(&brokers.fleet, "t", END);
-    let reply = brokers
-        .connect("n1")
-        .call(12, &fetch("t", &[READ], 1 << 20));
+    let reply = brokers.connect("n1").call(12, &fetch("t", &[READ], 1 << 20));
     let epoch = records(&reply.responses[0].partitions[0])[0].partition_leader_epoch;
     for (group, code) in &mut groups {
         group.member.leader_epoch = epoch;
@@ -268,29 +230,19 @@ fn a_commit_for_an_added_partition_is_not_outdated() {
     brokers.fleet.run("topic alter t -p 2");
     let (epoch, it) = (group.member.generation, &mut group.member);
     eventually("it has both partitions", || {
-        let request = join("m")
-            .with_group_id(text(it.group))
-            .with_subscribed_topic_names(None);
-        it.generation = it
-            .raw
-            .call(1, &request.with_member_epoch(it.generation))
-            .member_epoch;
+        let request = join("m").with_group_id(text(it.group)).with_subscribed_topic_names(None);
+        it.generation = it.raw.call(1, &request.with_member_epoch(it.generation)).member_epoch;
         it.generation > epoch
     });
-    let partition = OffsetCommitRequestPartition::default()
-        .with_partition_index(1)
-        .with_committed_offset(END);
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(text("t"))
-        .with_partitions(vec![partition]);
+    let partition =
+        OffsetCommitRequestPartition::default().with_partition_index(1).with_committed_offset(END);
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(text("t")).with_partitions(vec![partition]);
     let request = OffsetCommitRequest::default()
         .with_group_id(text(it.group))
         .with_member_id(text("m"))
         .with_generation_id_or_member_epoch(it.generation)
         .with_topics(vec![topic]);
-    assert_eq!(
-        it.raw.call(9, &request).topics[0].partitions[0].error_code,
-        0
-    );
+    assert_eq!(it.raw.call(9, &request).topics[0].partitions[0].error_code, 0);
     assert_eq!(group.offset(), Some(END));
 }

@@ -30,12 +30,7 @@ fn read(raw: &mut Raw, epoch: i32) -> Result<Vec<i32>, Code> {
 }
 
 fn numbered(sequence: i32) -> Record {
-    Record {
-        producer_id: 7,
-        producer_epoch: 0,
-        sequence,
-        ..record("old")
-    }
+    Record { producer_id: 7, producer_epoch: 0, sequence, ..record("old") }
 }
 
 fn leader_epoch(brokers: &Brokers) -> i32 {
@@ -91,9 +86,7 @@ fn members_join_again_and_other_consumers_are_told_where_the_backup_ended() {
 
     // The restore of one topic starts an epoch too. It limits only commits that name an earlier one.
     brokers.fleet.run("topic delete t --yes");
-    brokers
-        .fleet
-        .run(&format!("backup restore-log {location} t"));
+    brokers.fleet.run(&format!("backup restore-log {location} t"));
     brokers.fleet.feed("topic produce t", "new\n");
     leader_epoch(&brokers);
     assert_eq!(read(&mut raw, 0), Err(Code::FencedLeaderEpoch));

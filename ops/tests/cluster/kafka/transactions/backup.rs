@@ -30,11 +30,7 @@ fn a_restored_transaction_is_in_all_its_partitions_and_offsets_or_in_none() {
         outputs
     });
     assert!(outputs.iter().all(|it| it.status.success()), "{outputs:?}");
-    for id in brokers
-        .fleet
-        .run(&format!("backup list {location}"))
-        .lines()
-    {
+    for id in brokers.fleet.run(&format!("backup list {location}")).lines() {
         let args = format!("--id {id} --shards 1");
         brokers.fleet = Fleet::restore(location, &[unused_address()], &args);
         // Readers need no coordinator.

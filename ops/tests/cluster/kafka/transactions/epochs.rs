@@ -55,10 +55,7 @@ fn late_requests_do_not_join_the_next_transaction_at_any_listener_or_after_a_tak
     let mut raw = brokers.connect(&second.coordinator);
     let early = raw.call(5, &second.end_request(true)).error_code;
     assert_eq!(early, Code::ConcurrentTransactions.code());
-    assert_eq!(
-        second.renew(&brokers, true).err(),
-        Some(Code::InvalidTxnState)
-    );
+    assert_eq!(second.renew(&brokers, true).err(), Some(Code::InvalidTxnState));
     eventually("the gap gets a final answer", || {
         second.try_write(&mut raw, 1, "early").unwrap() == Code::OutOfOrderSequenceNumber
     });
@@ -126,17 +123,13 @@ fn the_feature_waits_for_the_upgrade_of_the_cluster() {
         serve_args: String::new(),
     };
     let restart = |brokers: &mut Brokers, binary: &str| {
-        (brokers.fleet.binary, _) = (
-            binary.into(),
-            brokers.fleet.running.remove("n1").map(|it| it.end()),
-        );
+        (brokers.fleet.binary, _) =
+            (binary.into(), brokers.fleet.running.remove("n1").map(|it| it.end()));
         brokers.serve("n1");
         brokers.fleet.await_health();
     };
     let features = |brokers: &Brokers| {
-        let response = brokers
-            .connect("n1")
-            .call(3, &ApiVersionsRequest::default());
+        let response = brokers.connect("n1").call(3, &ApiVersionsRequest::default());
         let all = response.finalized_features.into_iter();
         Vec::from_iter(all.map(|it| format!("{}={}", it.name, it.max_version_level)))
     };

@@ -43,9 +43,7 @@ fn metrics_show_requests_the_oldest_transaction_and_the_last_backup() {
     assert_eq!(last(), 0);
     fleet.run("lease acquire kafka/last-backup --holder 7 --ttl 1s");
     fleet.run("lease acquire later --holder h --ttl 1s");
-    eventually("the later lease expires", || {
-        !fleet.run("lease list").contains("later")
-    });
+    eventually("the later lease expires", || !fleet.run("lease list").contains("later"));
     assert_eq!(last(), 7);
     let cut = fleet.json("backup create backups")["cut_from_ms"].as_u64();
     brokers.restart_all();

@@ -15,16 +15,10 @@ fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
     let mut brokers = Brokers::start(1, "");
     let archive = brokers.fleet.dir("archive");
     brokers.fleet.set_archive(archive.display());
-    let tiered = [
-        ("remote.storage.enable", "true"),
-        ("local.retention.ms", "2"),
-    ];
+    let tiered = [("remote.storage.enable", "true"), ("local.retention.ms", "2")];
     let mut raw = brokers.connect("n1");
     for conflict in [("cleanup.policy", "compact"), ("retention.ms", "1")] {
-        let reply = raw.call(
-            7,
-            &create_topic("t", 3, 1, &[tiered[0], tiered[1], conflict]),
-        );
+        let reply = raw.call(7, &create_topic("t", 3, 1, &[tiered[0], tiered[1], conflict]));
         assert_eq!(reply.topics[0].error_code, Code::InvalidConfig.code());
     }
     raw.create("t", 3, 1, &tiered);
@@ -46,34 +40,20 @@ fn committed_reads_cross_the_archive_and_an_outage_resets_no_consumer() {
     let outage = Outage::of(&archive);
     brokers.restart_all();
     let mut raw = brokers.connect("n1");
-    eventually("it appends", || {
-        raw.produce("t", 1, record("local")).error_code == 0
-    });
+    eventually("it appends", || raw.produce("t", 1, record("local")).error_code == 0);
     eventually("the other partition is served", || {
-        let reply = raw
-            .call(12, &fetch("t", &[0, 6], 1 << 20))
-            .responses
-            .remove(0)
-            .partitions;
+        let reply = raw.call(12, &fetch("t", &[0, 6], 1 << 20)).responses.remove(0).partitions;
         assert_ne!(reply[0].error_code, Code::OffsetOutOfRange.code());
-        (
-            reply[0].error_code,
-            reply[0].high_watermark,
-            records(&reply[0]).len(),
-        ) == (0, 6, 0)
+        (reply[0].error_code, reply[0].high_watermark, records(&reply[0]).len()) == (0, 6, 0)
             && !records(&reply[1]).is_empty()
     });
     // The earliest offset, the earliest local one, the latest tiered one, and a time after all records.
     for (time, offset) in [(-2, 0), (-4, 6), (-5, 5), (9000, -1)] {
-        let partition = ListOffsetsPartition::default()
-            .with_partition_index(1)
-            .with_timestamp(time);
-        let topic = ListOffsetsTopic::default()
-            .with_name(text("t"))
-            .with_partitions(vec![partition]);
-        let found = &raw
-            .call(9, &ListOffsetsRequest::default().with_topics(vec![topic]))
-            .topics[0]
+        let partition =
+            ListOffsetsPartition::default().with_partition_index(1).with_timestamp(time);
+        let topic =
+            ListOffsetsTopic::default().with_name(text("t")).with_partitions(vec![partition]);
+        let found = &raw.call(9, &ListOffsetsRequest::default().with_topics(vec![topic])).topics[0]
             .partitions[0];
         assert_eq!((found.error_code, found.offset), (0, offset), "{time}");
     }
@@ -99,10 +79,7 @@ fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
     let brokers = Brokers::start(1, "");
     let (fleet, archive) = (&brokers.fleet, brokers.fleet.dir("archive"));
     fleet.set_archive(archive.display());
-    let tiered = [
-        ("remote.storage.enable", "true"),
-        ("local.retention.ms", "2"),
-    ];
+    let tiered = [("remote.storage.enable", "true"), ("local.retention.ms", "2")];
     brokers.connect("n1").create("t", 3, 1, &tiered);
     let evict = || (0..3).for_each(|it| fleet.await_eviction(&format!("t-{it}")));
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
@@ -125,10 +102,7 @@ fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
         assert_eq!(other.run(&format!("read {log}")), "first\nlater\n");
         assert_eq!(other.run(&format!("read {log} --from 6")), "later\n");
     }
-    assert_eq!(
-        other.json("topic describe t")["settings"]["local.retention.ms"],
-        "2"
-    );
+    assert_eq!(other.json("topic describe t")["settings"]["local.retention.ms"], "2");
 
     // The aborted transaction is lost. The search for aborts would begin at its marker.
     for name in archive.list(".") {
@@ -138,10 +112,5 @@ fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
     }
     assert_eq!(fleet.run("read t-0 --count 1"), "first\n");
     let report = other.json(&format!("{restore} --as u"));
-    assert!(
-        report["warnings"]
-            .to_string()
-            .contains("below 4 are left out"),
-        "{report}"
-    );
+    assert!(report["warnings"].to_string().contains("below 4 are left out"), "{report}");
 }

@@ -90,12 +90,9 @@ impl Operator<'_> {
             return;
         };
         let folder = world.persist("the archive", |era| {
-            let Session {
-                client, runtime, ..
-            } = Session::connect(lock(&world.endpoints).clone(), era)?;
-            let catalog = runtime
-                .block_on(client.catalog())
-                .map_err(|it| it.to_string())?;
+            let Session { client, runtime, .. } =
+                Session::connect(lock(&world.endpoints).clone(), era)?;
+            let catalog = runtime.block_on(client.catalog()).map_err(|it| it.to_string())?;
             let archive = catalog.topology().archive.as_ref().unwrap();
             let group = client.log_id(WHOLE_LOG).unwrap();
             Ok(format!("{:016x}/logs/{}", archive.id, group.0))
@@ -166,9 +163,7 @@ impl Operator<'_> {
             self.use_volume(&name, number + 1);
             self.set_archive();
         }
-        eventually("the old volume is lost", || {
-            std::fs::remove_dir_all(&old).is_ok()
-        });
+        eventually("the old volume is lost", || std::fs::remove_dir_all(&old).is_ok());
         for (topic, logs, settings) in tiered {
             self.alter(topic, logs, settings);
         }

@@ -41,11 +41,7 @@ impl Operator<'_> {
         let mut command = self.cluster.fleet().command(&args);
         self.running_backup = Some(std::thread::spawn(move || {
             let (began, output) = (Instant::now(), feed(&mut command, b""));
-            output
-                .status
-                .success()
-                .then_some(())
-                .ok_or_else(|| stderr(&output))?;
+            output.status.success().then_some(()).ok_or_else(|| stderr(&output))?;
             let report = json(&output);
             let text = |it: &Value| it.as_str().unwrap().to_owned();
             let end = |it: &Value| (text(&it["name"]), text(&it["end_offset"]).parse().unwrap());
@@ -61,14 +57,13 @@ impl Operator<'_> {
     pub(super) fn await_backup(&mut self) {
         match self.running_backup.take().map(|it| it.join().unwrap()) {
             Some(Ok(backup)) => {
-                self.world
-                    .note(format_args!("backup {} is complete", backup.id));
+                self.world.note(format_args!("backup {} is complete", backup.id));
                 self.world.count(Count::Backups);
                 self.backups.push(backup);
             }
-            Some(Err(error)) => self
-                .world
-                .note(format_args!("the backup fails: {:.200}", error.trim())),
+            Some(Err(error)) => {
+                self.world.note(format_args!("the backup fails: {:.200}", error.trim()))
+            }
             None => {}
         }
     }
@@ -82,17 +77,10 @@ impl Operator<'_> {
         reference: &Mutex<Reference>,
     ) -> (Cluster, Session, Access) {
         let backup = self.rng.choice(&self.backups).unwrap();
-        self.world.note(format_args!(
-            "restore backup {} on {} nodes",
-            backup.id,
-            addresses.len()
-        ));
+        self.world.note(format_args!("restore backup {} on {} nodes", backup.id, addresses.len()));
         // One topic comes back through the running cluster.
         let ((topic, _), id) = (pick(&mut self.rng, &TOPICS), &backup.id);
-        let (args, restored_at) = (
-            format!("--id {id} --shards 1 --defer {topic}"),
-            Instant::now(),
-        );
+        let (args, restored_at) = (format!("--id {id} --shards 1 --defer {topic}"), Instant::now());
         let mut cluster = Cluster::restore(location, addresses, &args, brokers, self.world.mix.bug);
         let restore_log = format!("backup restore-log {location} {topic} --id {id}");
         succeed(&mut cluster.command(&restore_log), "");
@@ -106,12 +94,8 @@ impl Operator<'_> {
     pub(super) fn drill(&mut self) {
         self.heal();
         let reference = Mutex::new(self.world.reference().clone());
-        let (_cluster, session, _) = self.restore(
-            &self.location(),
-            &[unused_address()],
-            &[unused_address()],
-            &reference,
-        );
+        let (_cluster, session, _) =
+            self.restore(&self.location(), &[unused_address()], &[unused_address()], &reference);
         for pause in [0, 1500] {
             std::thread::sleep(Duration::from_millis(pause));
             for log in LOGS {
@@ -170,7 +154,6 @@ impl Operator<'_> {
         let args = format!("backup prune {} --keep 2", self.location());
         let report = self.cluster.fleet().json(&args);
         let deleted = report["deleted"].as_array().unwrap();
-        self.backups
-            .retain(|backup| deleted.iter().all(|it| *it != backup.id));
+        self.backups.retain(|backup| deleted.iter().all(|it| *it != backup.id));
     }
 }

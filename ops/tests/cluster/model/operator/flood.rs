@@ -44,11 +44,7 @@ impl Operator<'_> {
             let groups = BTreeSet::from_iter(listed.map(|it| it["group"].as_u64().unwrap()));
             let dirs = Vec::from_iter(fleet.running.keys().map(|name| fleet.dir(name)));
             let mut load = fleet.command(&format!("{LOAD} --duration 40s --log {logs}"));
-            let mut load = load
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
+            let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
             let connect = |era| Session::connect(lock(&world.endpoints).clone(), era);
             let mut session = world.persist("connecting", connect);
             for log in LOGS.iter().cycle() {

@@ -63,15 +63,11 @@ fn draw(number: usize, rng: &mut Rng) -> Vec<AclCreation> {
     let count = Operation::LIST.len();
     let operation = Operation::LIST[number % count];
     let random = |_| {
-        let (kind, operation) = (
-            rng.choice(Kind::LIST).unwrap(),
-            rng.choice(Operation::LIST).unwrap(),
-        );
+        let (kind, operation) =
+            (rng.choice(Kind::LIST).unwrap(), rng.choice(Operation::LIST).unwrap());
         let name = match kind {
             Kind::Cluster => CLUSTER_NAME,
-            _ => rng
-                .choice(["app", "app", "ap", "app-", "app-0", "app-new", "_", "*"])
-                .unwrap(),
+            _ => rng.choice(["app", "app", "ap", "app-", "app-0", "app-new", "_", "*"]).unwrap(),
         };
         let user = rng.choice(["bob", "bob", "*", "eve"]).unwrap();
         acl(user, operation, kind, name).with_resource_pattern_type(rng.i8(LITERAL..=PREFIXED))
@@ -108,13 +104,10 @@ fn note_codes<R: Request<Response: Debug>>(
     requests: impl IntoIterator<Item = R>,
 ) {
     let name = format!("{:?} errors", ApiKey::try_from(R::KEY).unwrap());
-    results
-        .entry(name)
-        .or_default()
-        .extend(requests.into_iter().map(|request| {
-            let reply = format!("{:?}", admin.call(R::VERSIONS.max, &request));
-            Vec::from_iter(values(&reply, "error_code")).join(",")
-        }));
+    results.entry(name).or_default().extend(requests.into_iter().map(|request| {
+        let reply = format!("{:?}", admin.call(R::VERSIONS.max, &request));
+        Vec::from_iter(values(&reply, "error_code")).join(",")
+    }));
 }
 
 fn try_acls_and_passwords(admin: &mut Raw, results: &mut Results) {
@@ -126,11 +119,7 @@ fn try_acls_and_passwords(admin: &mut Raw, results: &mut Results) {
         good().with_resource_type(Kind::Cluster as i8),
         good().with_principal(text("u")),
     ];
-    note_codes(
-        admin,
-        results,
-        acls.map(|it| new!(CreateAclsRequest, creations: vec![it])),
-    );
+    note_codes(admin, results, acls.map(|it| new!(CreateAclsRequest, creations: vec![it])));
 
     let (set, other) = (|| password("u"), || password("u").with_mechanism(2));
     let remove =
@@ -191,17 +180,13 @@ fn try_quotas(admin: &mut Raw, results: &mut Results) {
     note_codes(
         admin,
         results,
-        entries
-            .into_iter()
-            .map(|it| new!(AlterClientQuotasRequest, entries: it)),
+        entries.into_iter().map(|it| new!(AlterClientQuotasRequest, entries: it)),
     );
 
     let mut count = |request: &DescribeClientQuotasRequest| {
         admin.call(1, request).entries.map_or(0, |it| it.len())
     };
-    eventually("the quotas are listed", || {
-        count(&<_>::default()) >= good.len()
-    });
+    eventually("the quotas are listed", || count(&<_>::default()) >= good.len());
     let part = |kind, matching, name: Option<&str>| new!(ComponentData, entity_type: text(kind), match_type: matching, _match: name.map(text));
     let (user, client) = (|| part("user", 0, Some("u")), || part("client-id", 2, None));
     let singles = [
@@ -215,15 +200,14 @@ fn try_quotas(admin: &mut Raw, results: &mut Results) {
         part("user", 1, Some("u")),
         part("user", 3, None),
     ];
-    let others = [
-        vec![],
-        vec![user(), client()],
-        vec![user(), user()],
-        vec![user(), part("ip", 2, None)],
-    ];
-    let filters = Vec::from_iter(singles.into_iter().map(|it| vec![it]).chain(others).flat_map(|it| {
-        [false, true].map(|strict| new!(DescribeClientQuotasRequest, components: it.clone(), strict: strict))
-    }));
+    let others =
+        [vec![], vec![user(), client()], vec![user(), user()], vec![user(), part("ip", 2, None)]];
+    let filters =
+        Vec::from_iter(singles.into_iter().map(|it| vec![it]).chain(others).flat_map(|it| {
+            [false, true].map(
+                |strict| new!(DescribeClientQuotasRequest, components: it.clone(), strict: strict),
+            )
+        }));
     results.insert(
         "DescribeClientQuotas matches".into(),
         filters.iter().map(|it| count(it).to_string()).collect(),
@@ -232,17 +216,11 @@ fn try_quotas(admin: &mut Raw, results: &mut Results) {
 }
 
 fn run(set_count: usize, connect: impl Fn(&str) -> Raw) -> Results {
-    let (admin, mut results, rng) = (
-        &mut connect("admin"),
-        Results::new(),
-        &mut Rng::with_seed(1),
-    );
+    let (admin, mut results, rng) = (&mut connect("admin"), Results::new(), &mut Rng::with_seed(1));
     admin.create("app", 1, 1, &[]);
     for kind in [0, 1] {
         let find = new!(FindCoordinatorRequest, key: text("app"), key_type: kind);
-        eventually("there is a coordinator", || {
-            admin.call(3, &find).error_code == 0
-        });
+        eventually("there is a coordinator", || admin.call(3, &find).error_code == 0);
     }
     eventually("the id exists", || admin.call(4, &init()).error_code == 0);
     try_acls_and_passwords(admin, &mut results);
@@ -255,9 +233,7 @@ fn run(set_count: usize, connect: impl Fn(&str) -> Raw) -> Results {
         let acls = draw(number, rng);
         assert_eq!(create(admin, &acls), vec![0; acls.len()]);
         let written = BTreeSet::from_iter(acls.iter().map(|it| format!("{it:?}")));
-        eventually("the ACLs read back", || {
-            listed(admin, &all_acls()) == written
-        });
+        eventually("the ACLs read back", || listed(admin, &all_acls()) == written);
         for filter in 0..8 {
             let count = listed(admin, &draw_filter(rng)).len();
             results
@@ -265,12 +241,7 @@ fn run(set_count: usize, connect: impl Fn(&str) -> Raw) -> Results {
                 .or_default()
                 .push(count.to_string());
         }
-        Prober {
-            user: connect("bob"),
-            admin,
-            results: &mut results,
-        }
-        .ask_all();
+        Prober { user: connect("bob"), admin, results: &mut results }.ask_all();
     }
     results
 }
@@ -284,10 +255,7 @@ fn assert_ringwood_gives(set_count: usize, expected: &Results) {
     assert!(actual.keys().eq(expected.keys()));
     let wrong = actual.iter().filter_map(|(name, ours)| {
         let at = (0..ours.len()).find(|at| ours[*at] != expected[name][*at])?;
-        Some(format!(
-            "{name}, column {at}: {}, but {} in Kafka\n",
-            ours[at], expected[name][at]
-        ))
+        Some(format!("{name}, column {at}: {}, but {} in Kafka\n", ours[at], expected[name][at]))
     });
     let wrong = String::from_iter(wrong);
     assert!(wrong.is_empty(), "{wrong}");
@@ -298,10 +266,7 @@ fn assert_ringwood_gives(set_count: usize, expected: &Results) {
     for key in apis.iter().flat_map(|it| ApiKey::try_from(it.api_key)) {
         let name = format!("{key:?}");
         let is_probed = actual.keys().any(|it| it.split(' ').next() == Some(&name));
-        assert!(
-            is_probed || exempt.iter().any(|it| name.contains(it)),
-            "{name} has no probe"
-        );
+        assert!(is_probed || exempt.iter().any(|it| name.contains(it)), "{name} has no probe");
     }
 }
 
@@ -332,16 +297,11 @@ fn every_verdict_is_that_of_a_running_kafka() {
     );
     let dir = tempdir();
     let (kafka, address) = start_apache_kafka_with(&jars, dir.path(), &settings);
-    let expected = run(LIVE_SET_COUNT, |user| {
-        log_in(Raw::connect(&address), user).unwrap()
-    });
+    let expected = run(LIVE_SET_COUNT, |user| log_in(Raw::connect(&address), user).unwrap());
     drop(kafka);
     if is_rewriting() {
         let lines = expected.iter().map(|(name, all)| {
-            format!(
-                "{name}: {}\n",
-                all[..all.len().min(RECORDED_SET_COUNT)].join(" ")
-            )
+            format!("{name}: {}\n", all[..all.len().min(RECORDED_SET_COUNT)].join(" "))
         });
         std::fs::write(source("acls.txt"), String::from_iter(lines)).unwrap();
     }

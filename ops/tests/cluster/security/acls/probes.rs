@@ -21,11 +21,7 @@ pub(super) struct Prober<'a> {
 /// The distinct values of the fields whose names end so, in a printed reply.
 pub(super) fn values<'a>(reply: &'a str, field: &str) -> BTreeSet<&'a str> {
     let label = format!("{field}: ");
-    reply
-        .split(&label)
-        .skip(1)
-        .filter_map(|it| it.split(',').next())
-        .collect()
+    reply.split(&label).skip(1).filter_map(|it| it.split(',').next()).collect()
 }
 
 pub(super) fn commit() -> OffsetCommitRequest {
@@ -44,18 +40,10 @@ impl Prober<'_> {
         let reply = format!("{:?}", self.user.call(version, &request));
         let codes = values(&reply, "error_code");
         let denials = [("29", 'T'), ("30", 'G'), ("31", 'C'), ("53", 'X')];
-        let mut verdict = String::from_iter(
-            denials
-                .iter()
-                .filter(|it| codes.contains(it.0))
-                .map(|it| it.1),
-        );
+        let mut verdict =
+            String::from_iter(denials.iter().filter(|it| codes.contains(it.0)).map(|it| it.1));
         if verdict.is_empty() {
-            verdict.push(if detail == "list" && !reply.contains("\"app\"") {
-                '-'
-            } else {
-                '+'
-            });
+            verdict.push(if detail == "list" && !reply.contains("\"app\"") { '-' } else { '+' });
             verdict.extend(
                 values(&reply, "authorized_operations")
                     .into_iter()
@@ -63,10 +51,7 @@ impl Prober<'_> {
             );
         }
         let name = format!("{:?} {detail}", ApiKey::try_from(R::KEY).unwrap());
-        self.results
-            .entry(name.trim().into())
-            .or_default()
-            .push(verdict);
+        self.results.entry(name.trim().into()).or_default().push(verdict);
     }
 
     pub(super) fn ask_all(mut self) {
@@ -84,11 +69,7 @@ impl Prober<'_> {
         self.ask(name, 9, produce(name, 0, record("x")));
         self.ask(name, 12, fetch(name, &[0], 1).with_max_wait_ms(0));
         let it = new!(list_offsets_request::ListOffsetsTopic, name: text(name), partitions: vec![<_>::default()]);
-        self.ask(
-            name,
-            7,
-            new!(ListOffsetsRequest, replica_id: BrokerId(-1), topics: vec![it]),
-        );
+        self.ask(name, 7, new!(ListOffsetsRequest, replica_id: BrokerId(-1), topics: vec![it]));
         let it = new!(offset_for_leader_epoch_request::OffsetForLeaderTopic, topic: text(name), partitions: vec![<_>::default()]);
         self.ask(name, 4, new!(OffsetForLeaderEpochRequest, topics: vec![it]));
         let it = new!(describe_configs_request::DescribeConfigsResource, resource_type: 2, resource_name: text(name));
@@ -107,21 +88,13 @@ impl Prober<'_> {
         self.ask("", 4, create.clone());
         self.admin.call(7, &create);
         let it = new!(create_partitions_request::CreatePartitionsTopic, name: text(name), count: 2, assignments: None);
-        self.ask(
-            "",
-            3,
-            new!(CreatePartitionsRequest, topics: vec![it], timeout_ms: 30_000),
-        );
+        self.ask("", 3, new!(CreatePartitionsRequest, topics: vec![it], timeout_ms: 30_000));
         let it = new!(alter_configs_request::AlterableConfig, name: text("retention.ms"), value: Some(text("60000")));
         let it = new!(alter_configs_request::AlterConfigsResource, resource_type: 2, resource_name: text(name), configs: vec![it]);
         self.ask("", 2, new!(AlterConfigsRequest, resources: vec![it]));
         for (detail, kind, name) in [("topic", 2, name), ("broker", 4, "")] {
             let it = new!(incremental_alter_configs_request::AlterConfigsResource, resource_type: kind, resource_name: text(name));
-            self.ask(
-                detail,
-                1,
-                new!(IncrementalAlterConfigsRequest, resources: vec![it]),
-            );
+            self.ask(detail, 1, new!(IncrementalAlterConfigsRequest, resources: vec![it]));
         }
         self.ask("", 5, delete.clone());
         self.admin.call(5, &delete);
@@ -129,19 +102,11 @@ impl Prober<'_> {
 
     fn use_groups(&mut self) {
         let group = || text::<GroupId>("app");
-        self.ask(
-            "group",
-            4,
-            new!(FindCoordinatorRequest, coordinator_keys: vec![text("app")]),
-        );
+        self.ask("group", 4, new!(FindCoordinatorRequest, coordinator_keys: vec![text("app")]));
         self.ask("", 8, commit());
         let it = new!(offset_fetch_request::OffsetFetchRequestTopic, name: text("app"), partition_indexes: vec![0]);
         for (detail, topics) in [("", Some(vec![it])), ("list", None)] {
-            self.ask(
-                detail,
-                7,
-                new!(OffsetFetchRequest, group_id: group(), topics: topics),
-            );
+            self.ask(detail, 7, new!(OffsetFetchRequest, group_id: group(), topics: topics));
         }
         self.ask("list", 4, new!(ListGroupsRequest));
         self.ask("", 5, new!(JoinGroupRequest, group_id: group()));
@@ -154,36 +119,16 @@ impl Prober<'_> {
             new!(DescribeGroupsRequest, groups: vec![group()], include_authorized_operations: true),
         );
         let it = new!(ConsumerGroupHeartbeatRequest, group_id: group(), member_id: text("m"), member_epoch: 1);
-        self.ask(
-            "",
-            1,
-            it.with_subscribed_topic_names(Some(vec![text("app")])),
-        );
-        self.ask(
-            "",
-            1,
-            new!(ConsumerGroupDescribeRequest, group_ids: vec![group()]),
-        );
+        self.ask("", 1, it.with_subscribed_topic_names(Some(vec![text("app")])));
+        self.ask("", 1, new!(ConsumerGroupDescribeRequest, group_ids: vec![group()]));
         let it = new!(offset_delete_request::OffsetDeleteRequestTopic, name: text("app"), partitions: vec![<_>::default()]);
-        self.ask(
-            "",
-            0,
-            new!(OffsetDeleteRequest, group_id: group(), topics: vec![it]),
-        );
-        self.ask(
-            "",
-            2,
-            new!(DeleteGroupsRequest, groups_names: vec![group()]),
-        );
+        self.ask("", 0, new!(OffsetDeleteRequest, group_id: group(), topics: vec![it]));
+        self.ask("", 2, new!(DeleteGroupsRequest, groups_names: vec![group()]));
     }
 
     fn use_transactions(&mut self) {
         let id = || text::<TransactionalId>("app");
-        self.ask(
-            "transaction",
-            3,
-            new!(FindCoordinatorRequest, key: text("app"), key_type: 1),
-        );
+        self.ask("transaction", 3, new!(FindCoordinatorRequest, key: text("app"), key_type: 1));
         self.ask("transaction", 4, init());
         self.ask("", 4, init().with_transactional_id(None));
         let it = new!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: text("app"), partitions: vec![0]);
@@ -193,24 +138,11 @@ impl Prober<'_> {
         let it = new!(txn_offset_commit_request::TxnOffsetCommitRequestTopic, name: text("app"), partitions: vec![<_>::default()]);
         self.ask("", 3, new!(TxnOffsetCommitRequest, transactional_id: id(), group_id: text("app"), topics: vec![it]));
         let mut it = record("x");
-        (
-            it.transactional,
-            it.producer_id,
-            it.producer_epoch,
-            it.sequence,
-        ) = (true, 9999, 0, 0);
-        self.ask(
-            "transaction",
-            12,
-            produce("app", 0, it).with_transactional_id(Some(id())),
-        );
+        (it.transactional, it.producer_id, it.producer_epoch, it.sequence) = (true, 9999, 0, 0);
+        self.ask("transaction", 12, produce("app", 0, it).with_transactional_id(Some(id())));
         self.ask("", 3, new!(EndTxnRequest, transactional_id: id()));
         self.ask("list", 1, new!(ListTransactionsRequest));
-        self.ask(
-            "",
-            0,
-            new!(DescribeTransactionsRequest, transactional_ids: vec![id()]),
-        );
+        self.ask("", 0, new!(DescribeTransactionsRequest, transactional_ids: vec![id()]));
         let it = new!(write_txn_markers_request::WritableTxnMarkerTopic, name: text("none"), partition_indexes: vec![0]);
         let it = new!(write_txn_markers_request::WritableTxnMarker, topics: vec![it]);
         self.ask("", 1, new!(WriteTxnMarkersRequest, markers: vec![it]));
@@ -218,18 +150,10 @@ impl Prober<'_> {
 
     fn use_cluster(&mut self) {
         self.ask("list", 12, new!(MetadataRequest, topics: None));
-        self.ask(
-            "",
-            1,
-            new!(DescribeClusterRequest, include_cluster_authorized_operations: true),
-        );
+        self.ask("", 1, new!(DescribeClusterRequest, include_cluster_authorized_operations: true));
         self.ask("list", 4, new!(DescribeLogDirsRequest, topics: None));
         let it = new!(describe_configs_request::DescribeConfigsResource, resource_type: 4);
-        self.ask(
-            "broker",
-            4,
-            new!(DescribeConfigsRequest, resources: vec![it]),
-        );
+        self.ask("broker", 4, new!(DescribeConfigsRequest, resources: vec![it]));
         self.ask("", 2, new!(ElectLeadersRequest));
         self.ask("", 0, new!(AlterPartitionReassignmentsRequest));
         self.ask("", 0, new!(ListPartitionReassignmentsRequest));
@@ -241,11 +165,7 @@ impl Prober<'_> {
         self.ask("", 3, new!(CreateAclsRequest, creations: vec![it]));
         self.ask("", 3, deletion(Some("User:new")));
         self.ask("", 0, new!(DescribeUserScramCredentialsRequest));
-        self.ask(
-            "",
-            0,
-            new!(AlterUserScramCredentialsRequest, upsertions: vec![password("new")]),
-        );
+        self.ask("", 0, new!(AlterUserScramCredentialsRequest, upsertions: vec![password("new")]));
         self.ask("", 1, new!(DescribeClientQuotasRequest));
         let it = quota("user=new", "producer_byte_rate", 1e9);
         self.ask("", 1, new!(AlterClientQuotasRequest, entries: vec![it]));

@@ -46,10 +46,7 @@ fn set_password(raw: &mut Raw, user: &str) -> Option<Code> {
 
 fn add_reader(raw: &mut Raw, user: &str) {
     assert_eq!(set_password(raw, user), None);
-    assert_eq!(
-        create(raw, &[acl(user, Operation::Read, Kind::Topic, "app")]),
-        [0]
-    );
+    assert_eq!(create(raw, &[acl(user, Operation::Read, Kind::Topic, "app")]), [0]);
 }
 
 #[test]
@@ -67,23 +64,15 @@ fn what_cannot_be_enforced_is_refused_and_an_acl_opens_no_other_port() {
     ] {
         assert_eq!(create(admin, &[bad, good()]), [invalid, 0]);
     }
-    assert_eq!(
-        create(admin, &[good(), good().with_permission_type(2)]),
-        [invalid; 2]
-    );
+    assert_eq!(create(admin, &[good(), good().with_permission_type(2)]), [invalid; 2]);
     let entries = vec![
         quota("user", "request_percentage", 5.0),
         quota("user=bob client-id", "producer_byte_rate", 1024.0),
     ];
-    let entries = admin
-        .call(1, &new!(AlterClientQuotasRequest, entries: entries))
-        .entries;
+    let entries = admin.call(1, &new!(AlterClientQuotasRequest, entries: entries)).entries;
     assert_eq!([entries[0].error_code, entries[1].error_code], [0, invalid]);
     for name in ["oauth:bob", "*", "ANONYMOUS"] {
-        assert_eq!(
-            set_password(admin, name),
-            Some(Code::UnacceptableCredential)
-        );
+        assert_eq!(set_password(admin, name), Some(Code::UnacceptableCredential));
     }
     let (list, table) = (fleet.json("user list"), fleet.run("user list"));
     assert_eq!(
@@ -100,18 +89,10 @@ fn what_cannot_be_enforced_is_refused_and_an_acl_opens_no_other_port() {
     );
 
     fleet.run("cert issue --user bob");
-    fleet.fails(
-        8,
-        "read app-0 --tls-cert certs/bob.crt",
-        "only on the Kafka port",
-    );
+    fleet.fails(8, "read app-0 --tls-cert certs/bob.crt", "only on the Kafka port");
     fleet.run("cert issue --user eve");
     fleet.run("user grant eve read --cluster");
-    assert!(
-        !fleet
-            .run("user list --tls-cert certs/eve.crt")
-            .contains("bob")
-    );
+    assert!(!fleet.run("user list --tls-cert certs/eve.crt").contains("bob"));
     admin.call(3, &deletion(None));
     assert_eq!(fleet.column("user list", "users", "name"), ["admin", "eve"]);
 }
@@ -170,15 +151,9 @@ fn alter_on_the_cluster_gains_no_grant_through_a_password() {
     let (fleet, address) = start();
     let admin = &mut connect(&fleet, &address);
     add_reader(admin, "tool");
-    create(
-        admin,
-        &[acl("tool", Operation::Alter, Kind::Cluster, CLUSTER_NAME)],
-    );
+    create(admin, &[acl("tool", Operation::Alter, Kind::Cluster, CLUSTER_NAME)]);
     let tool = &mut log_in(connect(&fleet, &address), "tool").unwrap();
-    assert_eq!(
-        set_password(tool, "admin"),
-        Some(Code::ClusterAuthorizationFailed)
-    );
+    assert_eq!(set_password(tool, "admin"), Some(Code::ClusterAuthorizationFailed));
     add_reader(tool, "carol");
     let mut early = log_in(connect(&fleet, &address), "carol").unwrap();
     let grant = "user grant carol admin --cluster";
@@ -206,11 +181,7 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
     // The clients arrive before the node can have caught up.
     let signal = |fleet: &Fleet, signal| ["n1", "n2"].map(|it| fleet.signal(it, signal));
     signal(&fleet, Signal::STOP);
-    serve(
-        &mut fleet,
-        "n3",
-        &format!("--tls-cert certs/n3.crt --kafka {address}"),
-    );
+    serve(&mut fleet, "n3", &format!("--tls-cert certs/n3.crt --kafka {address}"));
     let (fleet, address) = (&fleet, &address);
     std::thread::scope(|scope| {
         let clients = ["old", "new"].map(|user| {
@@ -240,10 +211,7 @@ fn a_restarted_node_admits_nobody_from_its_old_catalog() {
         });
         std::thread::sleep(std::time::Duration::from_millis(500));
         signal(fleet, Signal::CONT);
-        assert_eq!(
-            clients.map(|all| all.map(|it| it.join().unwrap())),
-            [[false; 3], [true; 3]]
-        );
+        assert_eq!(clients.map(|all| all.map(|it| it.join().unwrap())), [[false; 3], [true; 3]]);
     });
 }
 
@@ -259,10 +227,7 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     let configs = [("retention.ms", "7000"), ("max.message.bytes", "900")]
         .map(|(name, value)| new!(AlterableConfig, name: text(name), value: Some(text(value))));
     let resource = new!(AlterConfigsResource, resource_type: 2, resource_name: text("hidden"), configs: configs.into());
-    admin.call(
-        1,
-        &new!(IncrementalAlterConfigsRequest, resources: vec![resource]),
-    );
+    admin.call(1, &new!(IncrementalAlterConfigsRequest, resources: vec![resource]));
     for user in ["admin", "a-secret-as-name"] {
         assert!(log_in(connect(&fleet, &address), user).is_none());
     }
@@ -285,9 +250,7 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     admin.call(2, &new!(DeleteRecordsRequest, topics: topics));
     fleet.run("consumer seek readers --topic app --to end --yes");
     let deletion = new!(DeleteGroupsRequest, groups_names: vec![text("readers")]);
-    eventually("the group is deleted", || {
-        admin.call(2, &deletion).results[0].error_code == 0
-    });
+    eventually("the group is deleted", || admin.call(2, &deletion).results[0].error_code == 0);
     let events = || {
         let log = log_of(&fleet, "n1");
         let lines = log.lines().flat_map(serde_json::from_str::<Value>);
@@ -310,12 +273,7 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     await_event("failed_login", "kafka", None, "wrong");
     await_event("change", "kafka", Some("admin"), "password of bob");
     await_event("change", "kafka", Some("admin"), "bob: read on topic app");
-    for what in [
-        "hidden",
-        "topic b400",
-        r#""retain_seconds":7"#,
-        "max.message.bytes=900",
-    ] {
+    for what in ["hidden", "topic b400", r#""retain_seconds":7"#, "max.message.bytes=900"] {
         await_event("change", "kafka", Some("admin"), what);
     }
     await_event("failed_login", "native", Some("eve"), "no grants");
@@ -335,13 +293,9 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     await_event("denial", "kafka", Some("bob"), "write on topic a\n\"b");
     // The filtered list of topics was no denial.
     eventually("each denial is logged or counted", || {
-        let denials = events()
-            .into_iter()
-            .filter(|it| it["event"] == "denial" && it["user"] != "eve");
-        denials
-            .map(|it| it["dropped"].as_u64().unwrap_or(1))
-            .sum::<u64>()
-            == 500
+        let denials =
+            events().into_iter().filter(|it| it["event"] == "denial" && it["user"] != "eve");
+        denials.map(|it| it["dropped"].as_u64().unwrap_or(1)).sum::<u64>() == 500
     });
     let log = log_of(&fleet, "n1");
     assert!(log.contains("dropped") && !log.contains(PASSWORD) && !log.contains("a-secret"));
@@ -367,14 +321,9 @@ fn the_acls_and_configs_tools_of_kafka_work() {
     };
     let acls = |user, args: &str| run(user, &format!("org.apache.kafka.tools.AclCommand {args}"));
     let configs = |args: &str| {
-        run(
-            "admin",
-            &format!("org.apache.kafka.tools.ConfigCommand --user bob {args}"),
-        )
+        run("admin", &format!("org.apache.kafka.tools.ConfigCommand --user bob {args}"))
     };
-    configs(&format!(
-        "--alter --add-config SCRAM-SHA-512=[password={PASSWORD}]"
-    ));
+    configs(&format!("--alter --add-config SCRAM-SHA-512=[password={PASSWORD}]"));
     configs("--alter --add-config producer_byte_rate=1024");
     let shown = configs("--describe");
     assert!(
@@ -385,9 +334,7 @@ fn the_acls_and_configs_tools_of_kafka_work() {
     let rule = "--allow-principal User:bob --operation Describe --topic app --cluster --force";
     acls("admin", &format!("--add {rule}"));
     assert_eq!(
-        acls("bob", "--list")
-            .matches("principal=User:bob, host=*, operation=DESCRIBE")
-            .count(),
+        acls("bob", "--list").matches("principal=User:bob, host=*, operation=DESCRIBE").count(),
         2
     );
     acls("admin", &format!("--remove {rule}"));

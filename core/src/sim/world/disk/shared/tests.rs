@@ -26,10 +26,7 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Self {
-        let ring = Ring {
-            file_size: FILE_SIZE as u64,
-            ..Ring::STANDARD
-        };
+        let ring = Ring { file_size: FILE_SIZE as u64, ..Ring::STANDARD };
         let mut model = Self {
             disk: Disk::new(&ring),
             rng: Rng::new(seed),
@@ -61,9 +58,7 @@ impl Model {
 
     fn noise(&mut self, size: usize) -> Vec<u8> {
         let start = self.rng.below(251) as usize;
-        (start..start + size)
-            .map(|it| 1 + (it % 251) as u8)
-            .collect()
+        (start..start + size).map(|it| 1 + (it % 251) as u8).collect()
     }
 
     fn append(&mut self, segment: Segment) -> Result<(), Refused> {
@@ -167,14 +162,11 @@ impl Model {
     }
 
     fn is_readable(&mut self) -> bool {
-        self.segments
-            .clone()
-            .iter()
-            .all(|(&(group, number), expected)| {
-                let source = Source::Segment { group, number };
-                let found = self.disk.read(source, 0, expected.len(), &mut Rng::new(0));
-                found.is_ok_and(|it| it == expected)
-            })
+        self.segments.clone().iter().all(|(&(group, number), expected)| {
+            let source = Source::Segment { group, number };
+            let found = self.disk.read(source, 0, expected.len(), &mut Rng::new(0));
+            found.is_ok_and(|it| it == expected)
+        })
     }
 
     fn check(&mut self) {
@@ -196,10 +188,7 @@ impl Model {
     fn sizes(&self) -> (u64, u64) {
         let size = |file| ReadDisk::size(&self.disk, Name::Shared(file)).unwrap();
         let spans = |segment: &Segment| self.disk.shared_files().load(&self.disk, *segment);
-        let spans = self
-            .segments
-            .keys()
-            .flat_map(|it| spans(it).unwrap().to_vec());
+        let spans = self.segments.keys().flat_map(|it| spans(it).unwrap().to_vec());
         let live = spans.filter(|it| size(it.file).is_some());
         let sizes = (0..self.next_file).filter_map(size);
         (sizes.sum(), live.map(|it| it.map.size()).sum())
@@ -313,11 +302,7 @@ fn an_overwritten_span_of_a_deleted_file_hides_no_later_span() {
     model.restart();
     assert!(!model.disk.shared_files().has_files());
     // No checkpoint had covered the map's first span.
-    model
-        .segments
-        .get_mut(&segment)
-        .unwrap()
-        .truncate(SECTOR_SIZE);
+    model.segments.get_mut(&segment).unwrap().truncate(SECTOR_SIZE);
     model.append(segment).unwrap();
     while model.share().is_err() {}
     model.check();
@@ -372,10 +357,7 @@ fn a_missing_shared_file_is_noticed() {
             model.disk.lose_shared(Name::Table(0));
         }
         model.restart();
-        let found = model
-            .disk
-            .shared_files()
-            .check(&model.disk, &model.covered());
+        let found = model.disk.shared_files().check(&model.disk, &model.covered());
         let files = Vec::from_iter(found.unwrap().lost_spans.iter().map(|it| it.file));
         assert_eq!(files, [0; 3]);
     }

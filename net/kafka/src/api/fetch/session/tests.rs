@@ -24,15 +24,8 @@ fn topic(index: usize) -> TopicRef {
 }
 
 fn request(epoch: i32, moved: &[(usize, i64)], forgotten: &[usize]) -> Fetch {
-    let position = |offset| Position {
-        leader_epoch: -1,
-        offset,
-        fetched_epoch: -1,
-        size_max: 1,
-    };
-    let moved = moved
-        .iter()
-        .map(|&(at, offset)| (topic(at), vec![(at as i32, position(offset))]));
+    let position = |offset| Position { leader_epoch: -1, offset, fetched_epoch: -1, size_max: 1 };
+    let moved = moved.iter().map(|&(at, offset)| (topic(at), vec![(at as i32, position(offset))]));
     Fetch {
         wait: Duration::from_millis(500),
         size_min: 1,
@@ -103,21 +96,14 @@ impl World {
             }
             fetched.response.responses.push(response);
         }
-        self.session
-            .filter(&mut fetched, |source, next, alarm, number| {
-                let at = source.log.0 as usize;
-                let is_at_end = next >= self.ends[at] as u64;
-                (self.parked).extend(is_at_end.then(|| (at, Rc::clone(alarm), number)));
-                is_at_end
-            });
+        self.session.filter(&mut fetched, |source, next, alarm, number| {
+            let at = source.log.0 as usize;
+            let is_at_end = next >= self.ends[at] as u64;
+            (self.parked).extend(is_at_end.then(|| (at, Rc::clone(alarm), number)));
+            is_at_end
+        });
         assert_eq!(fetched.response.session_id, 7);
-        let told = Vec::from_iter(
-            fetched
-                .response
-                .responses
-                .iter()
-                .flat_map(|it| &it.partitions),
-        );
+        let told = Vec::from_iter(fetched.response.responses.iter().flat_map(|it| &it.partitions));
         assert_eq!(told.len(), fetched.records.len());
         let told = told.iter().zip(&fetched.records);
         Vec::from_iter(told.map(|(it, records)| (it.partition_index as usize, !records.is_empty())))
@@ -171,17 +157,11 @@ fn partitions_take_turns_when_the_response_is_full() {
 #[test]
 fn a_request_needs_the_next_epoch_and_the_same_way_to_name_topics() {
     let mut session = Session::open(7, &request(0, &[(0, 0)], &[]));
-    let by_id = Fetch {
-        has_topic_ids: true,
-        ..request(1, &[], &[])
-    };
+    let by_id = Fetch { has_topic_ids: true, ..request(1, &[], &[]) };
     assert_eq!(session.update(&by_id), Err(Code::FetchSessionTopicIdError));
     let mut update = |epoch| session.update(&request(epoch, &[], &[]));
     let wrong = Err(Code::InvalidFetchSessionEpoch);
-    assert_eq!(
-        [2, 1, 1, -2, 2].map(&mut update),
-        [wrong, Ok(()), wrong, wrong, Ok(())]
-    );
+    assert_eq!([2, 1, 1, -2, 2].map(&mut update), [wrong, Ok(()), wrong, wrong, Ok(())]);
     session.epoch = i32::MAX;
     for epoch in [i32::MAX, 1] {
         assert_eq!(session.update(&request(epoch, &[], &[])), Ok(()));
@@ -207,10 +187,7 @@ fn every_response_has_the_records_of_exactly_the_partitions_that_lag() {
                 positions[*at] = Some(*offset);
             }
             let told = world.fetch(&moved, &forgotten);
-            assert!(
-                told.iter().all(|it| positions[it.0].is_some()),
-                "seed {seed}"
-            );
+            assert!(told.iter().all(|it| positions[it.0].is_some()), "seed {seed}");
             let served = BTreeSet::from_iter(told.iter().filter(|it| it.1).map(|it| it.0));
             let lags = |at: &usize| positions[*at].is_some_and(|it| it < world.ends[*at]);
             assert_eq!(served, (0..COUNT).filter(lags).collect(), "seed {seed}");

@@ -19,16 +19,8 @@ fn settle(world: &mut World) {
 
 /// Returns the number of committed transactions.
 fn check(world: &World) -> i64 {
-    let logs = || {
-        (0..)
-            .map(GroupId)
-            .zip(&world.logs)
-            .filter(|it| !it.1.is_deleted)
-    };
-    assert!(
-        logs().all(|(_, it)| it.open.is_empty()),
-        "a transaction hangs"
-    );
+    let logs = || (0..).map(GroupId).zip(&world.logs).filter(|it| !it.1.is_deleted);
+    assert!(logs().all(|(_, it)| it.open.is_empty()), "a transaction hangs");
     let stored = load(&world.records);
     let mut copied = BTreeSet::new();
     for (number, attempt) in world.attempts.iter().enumerate() {
@@ -40,16 +32,9 @@ fn check(world: &World) -> i64 {
             [count @ (0 | 1)] => count == 1,
             _ => panic!("partial or repeated: {attempt:?}"),
         };
-        assert_ne!(
-            attempt.outcome,
-            Some(!is_committed),
-            "lost or revived: {attempt:?}"
-        );
+        assert_ne!(attempt.outcome, Some(!is_committed), "lost or revived: {attempt:?}");
         if is_committed {
-            assert!(
-                copied.insert((attempt.id, attempt.input)),
-                "duplicated: {attempt:?}"
-            );
+            assert!(copied.insert((attempt.id, attempt.input)), "duplicated: {attempt:?}");
             let offset = stable_offset(&stored, attempt.id).expect("an offset hangs");
             assert!(attempt.input < offset, "without its offset: {attempt:?}");
         }

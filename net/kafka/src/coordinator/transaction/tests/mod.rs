@@ -25,14 +25,7 @@ const TIMEOUT: i32 = 10_000;
 const WAIT: Code = Code::ConcurrentTransactions;
 
 fn init(expected: Option<Producer>, new_id: i64) -> Init {
-    Init {
-        timeout_max: 900_000,
-        timeout: TIMEOUT,
-        expected,
-        new_id,
-        origin: 0,
-        owner: None,
-    }
+    Init { timeout_max: 900_000, timeout: TIMEOUT, expected, new_id, origin: 0, owner: None }
 }
 
 fn renewal(new_id: i64) -> Renewal {
@@ -41,12 +34,7 @@ fn renewal(new_id: i64) -> Renewal {
 
 /// Someone who commits to `group` without being a member.
 fn outsider(group: &str) -> Caller {
-    Caller {
-        group: group.into(),
-        generation: -1,
-        member: String::new(),
-        instance: None,
-    }
+    Caller { group: group.into(), generation: -1, member: String::new(), instance: None }
 }
 
 fn input() -> Partition {

@@ -32,9 +32,7 @@ impl Rig {
     }
 
     fn write(&mut self) {
-        let Groups {
-            backlog, by_name, ..
-        } = &mut self.groups;
+        let Groups { backlog, by_name, .. } = &mut self.groups;
         while !backlog.is_empty() {
             let batch = backlog.take_batch(by_name);
             assert!(batch.iter().all(|it| it.len() <= RECORD_SIZE_MAX));
@@ -119,13 +117,8 @@ impl Rig {
     }
 
     fn check_ages(&mut self, earliest: Millis, latest: Millis, uptime: u64) {
-        let dates = Dates {
-            earliest: earliest as u64,
-            latest: latest as u64,
-            is_confirmed: true,
-        };
-        self.groups
-            .expire_transactions(dates, self.began + Duration::from_millis(uptime));
+        let dates = Dates { earliest: earliest as u64, latest: latest as u64, is_confirmed: true };
+        self.groups.expire_transactions(dates, self.began + Duration::from_millis(uptime));
         self.groups.sweep_transactions(dates);
         self.settle();
     }
@@ -195,10 +188,7 @@ fn an_abort_lets_a_producer_go_on_after_a_timeout_but_not_after_a_replacement_or
     assert_eq!(rig.renew(&unused, false).err(), Some(Code::ProducerFenced));
 
     rig.groups.retire_producers(1);
-    let restored = Renewal {
-        new_id: 9,
-        origin: 1,
-    };
+    let restored = Renewal { new_id: 9, origin: 1 };
     let result = rig.run(|it, now| it.end_and_renew(&replacement, false, restored, now));
     assert_eq!(result, Err(Code::ProducerFenced));
 }
@@ -224,9 +214,7 @@ fn the_offset_that_was_sent_last_stands_whenever_its_transaction_ends() {
                     expected = expected.max(pending[at].take().filter(|_| is_commit));
                 }
                 6 => {
-                    let result = rig
-                        .groups
-                        .commit(&None, &outsider("g"), commits(number), now);
+                    let result = rig.groups.commit(&None, &outsider("g"), commits(number), now);
                     expected = result.ok().and(Some(number));
                 }
                 7 => {
@@ -241,10 +229,7 @@ fn the_offset_that_was_sent_last_stands_whenever_its_transaction_ends() {
                 _ => rig.groups = load(&rig.log),
             }
             rig.settle();
-            let stored = rig
-                .groups
-                .offsets("g")
-                .and_then(|it| it.all().get(&input()));
+            let stored = rig.groups.offsets("g").and_then(|it| it.all().get(&input()));
             assert_eq!(stored.map(|it| it.offset), expected, "seed {seed}");
         }
     }
@@ -320,10 +305,7 @@ fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
     rig.pass(IDLE_LIFETIME - 1);
     assert_eq!(rig.state("old"), Some(State::Empty));
     rig.pass(1);
-    assert_eq!(
-        (rig.state("old"), rig.groups.transactions.usage.total()),
-        (None, 0)
-    );
+    assert_eq!((rig.state("old"), rig.groups.transactions.usage.total()), (None, 0));
     assert_eq!(rig.add(&old, 1), Err(Code::InvalidProducerIdMapping));
 
     let open = rig.begin("open");
@@ -404,16 +386,11 @@ fn a_clock_that_is_ahead_neither_hastens_nor_prevents_timeouts() {
     rig.init("idle", None).unwrap();
     rig.begin("open");
     let timeout = rig.groups.transactions.get("open").unwrap().timeout as u64;
-    for (uptime, state) in [
-        (0, State::Ongoing),
-        (timeout - 1, State::Ongoing),
-        (timeout, State::CompleteAbort),
-    ] {
+    for (uptime, state) in
+        [(0, State::Ongoing), (timeout - 1, State::Ongoing), (timeout, State::CompleteAbort)]
+    {
         rig.check_ages(right, wrong, uptime);
-        assert_eq!(
-            (rig.state("idle"), rig.state("open")),
-            (Some(State::Empty), Some(state))
-        );
+        assert_eq!((rig.state("idle"), rig.state("open")), (Some(State::Empty), Some(state)));
     }
     // The clocks agree again.
     rig.pass(0);

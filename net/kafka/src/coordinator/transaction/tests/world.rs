@@ -254,9 +254,7 @@ impl World {
     pub(super) fn pass(&mut self, time: Millis) {
         self.now += time;
         for coordinator in self.coordinators.values_mut() {
-            coordinator
-                .groups
-                .expire_transactions(Dates::at(self.now as u64), self.began);
+            coordinator.groups.expire_transactions(Dates::at(self.now as u64), self.began);
         }
     }
 

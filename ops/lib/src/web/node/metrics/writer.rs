@@ -50,9 +50,7 @@ impl Writer<'_> {
         help: &str,
         value: impl EncodeGaugeValue,
     ) -> fmt::Result {
-        self.metric(name, help, MetricType::Gauge, |out| {
-            out.encode_gauge(&value)
-        })
+        self.metric(name, help, MetricType::Gauge, |out| out.encode_gauge(&value))
     }
 
     pub(super) fn counter(
@@ -61,15 +59,11 @@ impl Writer<'_> {
         help: &str,
         value: impl EncodeCounterValue,
     ) -> fmt::Result {
-        self.metric(name, help, MetricType::Counter, |out| {
-            encode_counter(out, &value)
-        })
+        self.metric(name, help, MetricType::Counter, |out| encode_counter(out, &value))
     }
 
     pub(super) fn histogram(&mut self, name: &str, help: &str, value: &Histogram) -> fmt::Result {
-        self.metric(name, help, MetricType::Histogram, |out| {
-            encode_histogram(out, value)
-        })
+        self.metric(name, help, MetricType::Histogram, |out| encode_histogram(out, value))
     }
 
     pub(super) fn gauges<'v, T: EncodeGaugeValue>(
@@ -91,9 +85,7 @@ impl Writer<'_> {
         label: &str,
         series: impl IntoIterator<Item = (&'v str, T)>,
     ) -> fmt::Result {
-        self.metric(name, help, MetricType::Counter, |out| {
-            each(out, label, series, encode_counter)
-        })
+        self.metric(name, help, MetricType::Counter, |out| each(out, label, series, encode_counter))
     }
 
     /// One series for each combination of the labels' values. `kind` is a counter or a gauge.

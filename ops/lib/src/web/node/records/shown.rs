@@ -46,17 +46,8 @@ mod tests {
 
     #[test]
     fn text_is_cut_between_characters_and_other_bytes_become_digits() {
-        assert_eq!(
-            field("a\né".as_bytes(), 3),
-            json!({ "size": 4, "shown": 2, "text": "a\n" })
-        );
-        assert_eq!(
-            field(b"\xff\x01z", 2),
-            json!({ "size": 3, "shown": 2, "hex": "ff01" })
-        );
-        assert_eq!(
-            field(b"\0a", 9),
-            json!({ "size": 2, "shown": 2, "hex": "0061" })
-        );
+        assert_eq!(field("a\né".as_bytes(), 3), json!({ "size": 4, "shown": 2, "text": "a\n" }));
+        assert_eq!(field(b"\xff\x01z", 2), json!({ "size": 3, "shown": 2, "hex": "ff01" }));
+        assert_eq!(field(b"\0a", 9), json!({ "size": 2, "shown": 2, "hex": "0061" }));
     }
 }
