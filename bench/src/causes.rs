@@ -128,7 +128,8 @@ impl Causes {
             let late = take(slip);
             // The client's queue was full, so it did not accept these records yet.
             *means.entry((Part::Queued, None)).or_default() += take(response - service - slip);
-            let of_nodes = (means.into_iter())
+            let of_nodes = means
+                .into_iter()
                 .map(|((part, node), ns)| (part.word(), node.map(|it| after.name(it)), ns));
             let parts = [("client_late", None, late), ("client_and_wire", None, wire)];
             let parts = parts.into_iter().chain(of_nodes);
@@ -158,7 +159,7 @@ impl Causes {
 /// The parts of the slowest `share` of the leaders' appends.
 fn slowest_means(timings: &BTreeMap<NodeId, Timings>, share: f64) -> Option<Means> {
     let tables = timings.iter().flat_map(|(leader, timings)| {
-        (timings.tables.iter()).map(move |(node, rows)| (*leader, *node, rows))
+        timings.tables.iter().map(move |(node, rows)| (*leader, *node, rows))
     });
     let row_count = tables.clone().map(|it| it.2.len()).max()?;
     let rows_at = |at: usize| tables.clone().filter_map(move |it| Some((it, it.2.get(at)?)));

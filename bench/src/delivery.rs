@@ -34,7 +34,7 @@ impl Received {
         let busy = (self.busy_share > BUSY_SHARE_MAX)
             .then(|| format!("the subscribers ran out of CPU: busy {percent:.0} % of the time"));
         let causes = [run.invalid.take(), self.shortfall("subscribers"), busy];
-        run.invalid = (causes.into_iter().flatten()).reduce(|all, it| format!("{all}; {it}"));
+        run.invalid = causes.into_iter().flatten().reduce(|all, it| format!("{all}; {it}"));
     }
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for Delivery {
         let count = self.summary.count.saturating_sub(missing);
         write!(f, "delivered  {count} records to {audience}, ")?;
         write!(f, "{missing} missing, {errors} errors")?;
-        (self.first_error.iter()).try_for_each(|error| write!(f, ", the first: {error}"))
+        self.first_error.iter().try_for_each(|error| write!(f, ", the first: {error}"))
     }
 }
 

@@ -203,7 +203,7 @@ pub(crate) struct Figure {
 impl Figure {
     pub(crate) fn show(self, format: impl Fn(f64) -> String) -> String {
         let mark = if self.has_few_samples { "~" } else { "" };
-        (self.us).map_or("n/a".into(), |us| format!("{mark}{}", format(us)))
+        self.us.map_or("n/a".into(), |us| format!("{mark}{}", format(us)))
     }
 }
 

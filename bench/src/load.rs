@@ -50,7 +50,7 @@ fn name(run: &Run) -> String {
     let (pace, logs) = (run.document.load_name(), logs.len());
     let all = format!("{pace}: {payload}, producers: {producers}, logs: {logs}, {durability}");
     let readers = readers(run).map(|it| format!(", readers: {it}"));
-    let subscribers = (run.delivery.iter()).map(|it| format!(", subscribers: {}", it.subscribers));
+    let subscribers = run.delivery.iter().map(|it| format!(", subscribers: {}", it.subscribers));
     [all].into_iter().chain(readers).chain(subscribers).collect()
 }
 

@@ -347,7 +347,7 @@ impl Report {
         [Share::P50, Share::P99].into_iter().find_map(|share| {
             let response = self.response.at(share)?;
             let cause = format!("{LATE}: that is most of response {share}, {response} us");
-            (self.is_within_but_for_slip(share, response / 2.0)).then_some(cause)
+            self.is_within_but_for_slip(share, response / 2.0).then_some(cause)
         })
     }
 

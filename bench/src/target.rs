@@ -26,7 +26,7 @@ impl ClusterTarget {
     /// Log `n` of a plan is `logs[n]`, and producer `n` is `clients[n]`.
     #[must_use]
     pub fn new(clients: Vec<Client>, logs: Vec<String>) -> Self {
-        let lanes = (clients.iter()).flat_map(|client| logs.iter().map(|log| client.log(log)));
+        let lanes = clients.iter().flat_map(|client| logs.iter().map(|log| client.log(log)));
         let lanes = lanes.collect();
         Self { clients, lanes }
     }

@@ -85,7 +85,7 @@ impl Cluster {
             let scale = 1e7 * factor(1000.0);
             let logs = self.catalog.topology().logs.keys().rev();
             let logs = logs.take(partitions as usize);
-            (self.health.sizes).extend(logs.map(|it| (*it, (scale * factor(10.0)) as u64)));
+            self.health.sizes.extend(logs.map(|it| (*it, (scale * factor(10.0)) as u64)));
         }
         let disk = |(node, used)| (node, Disk::new(DISK_SIZE - used, DISK_SIZE));
         self.health.disks = self.bytes().into_iter().map(disk).collect();

@@ -82,7 +82,7 @@ impl<R: Copy + Ord, T> Line<R, T> {
 
     /// Takes the first read that can be served. The others keep their places.
     pub fn pop(&mut self, can_serve: impl Fn(&Claim<R>, &T) -> bool) -> Option<(Claim<R>, T)> {
-        let mut all = (self.waiting).extract_if(.., |_, (claim, read)| can_serve(claim, read));
+        let mut all = self.waiting.extract_if(.., |_, (claim, read)| can_serve(claim, read));
         let ((finish, _), (claim, read)) = all.next()?;
         drop(all);
         self.now = self.now.max(finish - claim.cost());

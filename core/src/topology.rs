@@ -581,7 +581,7 @@ impl Topology {
     /// Whether the cluster is restored, and its first catalog entry has yet to decide the new epoch.
     #[must_use]
     pub fn awaits_epoch(&self) -> bool {
-        self.revision == 1 && (self.logs.get(&CATALOG)).is_some_and(|it| !it.restores.is_empty())
+        self.revision == 1 && self.logs.get(&CATALOG).is_some_and(|it| !it.restores.is_empty())
     }
 
     /// Whether the members lack a majority without this many. If another cluster answers in their
@@ -601,7 +601,7 @@ impl Topology {
             return false;
         }
         let mut holders = BTreeSet::<NodeId>::new();
-        (self.logs.values()).for_each(|it| holders.extend(&it.holders));
+        self.logs.values().for_each(|it| holders.extend(&it.holders));
         2 * holders.iter().filter(is_lost).count() >= holders.len()
     }
 

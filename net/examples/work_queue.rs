@@ -60,7 +60,7 @@ impl Queue {
         let mut tail = self.client.log("events").tail_local(from);
         loop {
             let events = tail.next_batch().await?;
-            (self.state).send_modify(|state| events.iter().for_each(|it| state.apply(it)));
+            self.state.send_modify(|state| events.iter().for_each(|it| state.apply(it)));
         }
     }
 

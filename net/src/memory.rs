@@ -55,7 +55,7 @@ pub fn cached_size<'a>(slices: impl Iterator<Item = &'a [u8]>) -> usize {
     let known = slabs();
     let is_cached = |it: &&[u8]| {
         let address = it.as_ptr().addr();
-        (known.range(..=address).next_back()).is_some_and(|(_, end)| address < *end)
+        known.range(..=address).next_back().is_some_and(|(_, end)| address < *end)
     };
     slices.filter(is_cached).map(<[u8]>::len).sum()
 }

@@ -141,7 +141,7 @@ pub(crate) fn append((log_count, in_flight, count): (u32, usize, usize)) -> f64 
             assembler: Assembler::new(TagPolicy::ExactOrHello(ClusterTag::of(CLUSTER))),
         }
     }));
-    let serve = move || (nodes.lock().unwrap().iter_mut()).for_each(|it| _ = it.serve());
+    let serve = move || nodes.lock().unwrap().iter_mut().for_each(|it| _ = it.serve());
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().on_thread_park(move || match IS_COUNTING.get() {
         true => uncounted_turn(&serve),

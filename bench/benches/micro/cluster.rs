@@ -149,7 +149,7 @@ impl Node {
         if self.streams.contains_key(&connection) {
             // The first slice of a vector would allocate, which that of a receive buffer does not.
             let stream = Bytes::from_owner(slices.concat());
-            (self.received).extend(chunks(&stream).map(|chunk| (connection, chunk)));
+            self.received.extend(chunks(&stream).map(|chunk| (connection, chunk)));
         }
     }
 
@@ -205,7 +205,7 @@ impl Cluster {
         let mut requests = BytesMut::new();
         for group in 1..=log_count {
             let (request, to) = (group.into(), node_id(LEADER).0);
-            (cluster.writer).write(&Transfer { request, to, group }, &mut requests);
+            cluster.writer.write(&Transfer { request, to, group }, &mut requests);
         }
         for node in &mut cluster.nodes {
             node.received.push((CLIENT, requests.clone().freeze()));

@@ -54,7 +54,7 @@ pub(crate) fn report(binary: &str) {
             if has_session {
                 (request.session_id, request.session_epoch) = (session_id, number as i32);
                 let is_due = |it: usize| number == 0 || it == (number - 1) % PARTITION_COUNT;
-                (request.topics[0].partitions).retain(|it| is_due(it.partition as usize));
+                request.topics[0].partitions.retain(|it| is_due(it.partition as usize));
             }
             let at = number % PARTITION_COUNT;
             let append = || {

@@ -152,7 +152,8 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
     });
     let of_floor = runs().find_map(|paired| paired.floor).map(|floor| Curve {
         name: "floor".into(),
-        us: (points.iter())
+        us: points
+            .iter()
             .map(|percent| match percent {
                 50.0 => Some(floor.floor_us),
                 99.0 => floor.floor_p99_us,
@@ -223,7 +224,7 @@ fn over_time(load: &Load<'_>) -> Plot {
 pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -> fmt::Result {
     let labelled = loads.iter().flat_map(|load| {
         let (run, name) = (load.median_run(), load.label());
-        let slowest = (run.causes).map(|it| (format!("{name}, slowest 1 %"), it.slowest.clone()));
+        let slowest = run.causes.map(|it| (format!("{name}, slowest 1 %"), it.slowest.clone()));
         run.split().map(|it| (name, it)).into_iter().chain(slowest)
     });
     let (names, splits): (Vec<String>, Vec<Split>) = labelled.unzip();
@@ -231,7 +232,8 @@ pub(super) fn write_breakdowns(f: &mut fmt::Formatter<'_>, loads: &[Load<'_>]) -
         return Ok(());
     }
     let row = |name: String| Row {
-        cells: (splits.iter())
+        cells: splits
+            .iter()
             .map(|split| {
                 let us = split.us_of(&name);
                 Cell::Text(format!("{} ({:.0} %)", rounding::figure(us), split.percent(us)))

@@ -72,7 +72,7 @@ impl Plot {
     pub(super) fn table(&self) -> Collapsible {
         let row = |(at, point): (usize, &f64)| Row {
             name: point.to_string(),
-            cells: (self.curves.iter()).map(|curve| Cell::Figure(curve.us[at])).collect(),
+            cells: self.curves.iter().map(|curve| Cell::Figure(curve.us[at])).collect(),
         };
         let names = self.curves.iter().map(|curve| &*curve.name);
         let head = [self.x_axis.head()].into_iter().chain(names);

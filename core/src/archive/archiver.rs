@@ -118,7 +118,7 @@ impl Tier {
     #[must_use]
     pub fn is_majority(&self, nodes: &[NodeId]) -> bool {
         let count = |set: &[NodeId]| set.iter().filter(|it| nodes.contains(it)).count();
-        (self.voters.iter()).all(|set| set.is_empty() || 2 * count(set) > set.len())
+        self.voters.iter().all(|set| set.is_empty() || 2 * count(set) > set.len())
     }
 
     fn limits(&self) -> Retention {
@@ -149,10 +149,10 @@ impl Tier {
     /// The size limit counts only archived bytes, which are exact.
     fn has_expired(&self, archived: &Archived, link: &Link) -> bool {
         let now = self.dates.map_or(0, |it| it.earliest / 1000);
-        let later_size = (archived.head.last.next_position()).saturating_sub(link.next_position());
+        let later_size = archived.head.last.next_position().saturating_sub(link.next_position());
         // Both times are whole seconds, so the true age may be almost one less.
         link.end <= archived.start
-            || (self.limits().seconds).is_some_and(|max| now.saturating_sub(link.time) > max)
+            || self.limits().seconds.is_some_and(|max| now.saturating_sub(link.time) > max)
             || self.limits().bytes.is_some_and(|min| later_size >= min)
     }
 }
@@ -203,7 +203,7 @@ impl Archiver {
         let reads = self.verdicts.iter().all(|it| it.0 != *link);
         if reads {
             let object = host.read(link, 0..link.stored_size()).await?;
-            (self.verdicts).push((*link, host.now(), link.damage_in(&object)));
+            self.verdicts.push((*link, host.now(), link.damage_in(&object)));
         }
         let latest = host.now() + CONFIRMATION_TIME_MAX;
         let is_found = self.damage_in(link).is_none() && host.confirm(link, reads).await?;
@@ -214,14 +214,16 @@ impl Archiver {
 
     fn wants_evidence(&mut self, tier: &Tier, now: u64) -> bool {
         let limits = tier.log.tiering.local();
-        self.local_limits = (self.local_limits.filter(|it| it.0 == limits)).or(Some((limits, now)));
+        self.local_limits = self.local_limits.filter(|it| it.0 == limits).or(Some((limits, now)));
         let follows = |it: &Link| self.local.back().is_none_or(|back| back.number + 1 == it.number);
         let new = tier.last().filter(follows).filter(|_| self.local.len() < LOCAL_COUNT_MAX);
         self.local.extend(new);
         let start = tier.unconfirmed.start;
         self.local.drain(..self.local.partition_point(|it| it.end <= start));
         !tier.unconfirmed.is_empty()
-            && (self.local.front())
+            && self
+                .local
+                .front()
                 .is_none_or(|it| it.first > start || self.is_leaving(tier, it, now))
     }
 
@@ -268,7 +270,7 @@ impl Archiver {
         let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
         let is_due = tier.is_urgent
             || tier.pending_size >= self.object_size as u64
-            || waited > (tier.limits().seconds).map_or(WAIT_MAX, |it| WAIT_MAX.min(it / WAIT_PART));
+            || waited > tier.limits().seconds.map_or(WAIT_MAX, |it| WAIT_MAX.min(it / WAIT_PART));
         self.uploaded.is_some() || is_due && tier.dates.is_some()
     }
 

@@ -47,7 +47,7 @@ impl<'a> Confirmation<'a> {
 
     /// A further node to ask, unless the awaited answers can make a majority.
     pub fn next_node(&mut self) -> Option<NodeId> {
-        let node = (self.unasked).pop_if(|_| !self.tier.is_majority(&self.expected))?;
+        let node = self.unasked.pop_if(|_| !self.tier.is_majority(&self.expected))?;
         self.expected.push(node);
         Some(node)
     }

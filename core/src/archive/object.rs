@@ -97,7 +97,7 @@ impl Link {
     /// The blocks of the whole object, unless it is corrupt.
     #[must_use]
     pub fn blocks_of(&self, object: &Bytes) -> Option<Bytes> {
-        (self.damage_in(object).is_none()).then(|| object.slice(..self.size as usize))
+        self.damage_in(object).is_none().then(|| object.slice(..self.size as usize))
     }
 
     /// A read that fails, if the whole object is corrupt.
@@ -107,7 +107,7 @@ impl Link {
             return Some(Want::Offset(self.end.saturating_sub(1)));
         };
         let bytes = |it: &Piece| blocks.get(it.position as usize..)?.get(..it.size as usize);
-        let piece = (footer.pieces.iter()).find(|it| bytes(it).map(crc32c) != Some(it.sum))?;
+        let piece = footer.pieces.iter().find(|it| bytes(it).map(crc32c) != Some(it.sum))?;
         Some(Want::Fragment(piece.index))
     }
 

@@ -149,7 +149,9 @@ fn adjacent_damaged_objects_hide_no_other_and_stop_no_upload() {
             // Some are lost while they are the newest, and some later.
             if number + 1 == lost.end + lost.start % 2 * 9 {
                 store.objects.retain(|it, _| !lost.contains(it) || it % 2 == 0);
-                (store.objects.range_mut(lost.clone()))
+                store
+                    .objects
+                    .range_mut(lost.clone())
                     .for_each(|(_, it)| *it = vec![0; it.len()].into());
             }
         }

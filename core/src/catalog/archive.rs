@@ -128,7 +128,7 @@ impl Catalog {
     }
 
     pub(super) fn move_home(&mut self, node: NodeId, from: u32, to: u32) {
-        let known = (self.topology.archive.as_mut()).and_then(|it| it.nodes.get_mut(&node));
+        let known = self.topology.archive.as_mut().and_then(|it| it.nodes.get_mut(&node));
         if let Some(it) = known.filter(|it| it.home == from) {
             it.home = to;
             self.topology.revision += 1;

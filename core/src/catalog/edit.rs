@@ -110,7 +110,7 @@ impl Catalog {
             log.has_spare = new.has_spare;
             if new.is_assigned {
                 log.assigned = new.nodes.in_order(places).expect("they are checked");
-                (log.assigned).truncate(replication_factor(places.len(), new.has_spare));
+                log.assigned.truncate(replication_factor(places.len(), new.has_spare));
             }
             (log.retention, log.granularity) = (new.retention, new.granularity);
             log.settings = std::mem::take(&mut new.settings);

@@ -133,7 +133,7 @@ impl Catalog {
     pub(super) fn start_epoch(&mut self, group: GroupId, epoch: i32) {
         if self.topology.has_leader_epochs() {
             let log = self.topology.logs.get_mut(&group).expect("the log exists");
-            (Arc::make_mut(log).restores).push(RestorePoint::new(epoch, 0));
+            Arc::make_mut(log).restores.push(RestorePoint::new(epoch, 0));
         }
     }
 }
@@ -146,7 +146,7 @@ impl Log {
             |it| it / FORGOTTEN_TERM_COUNT * FORGOTTEN_EPOCH_COUNT + it % FORGOTTEN_TERM_COUNT;
         let first_term = self.restores.last().map_or(0, |it| it.term).max(1);
         let elections = count(term).saturating_sub(count(first_term));
-        (self.record_epoch()).saturating_add(elections.try_into().unwrap_or(i32::MAX))
+        self.record_epoch().saturating_add(elections.try_into().unwrap_or(i32::MAX))
     }
 
     /// An epoch above its leader epochs, if those have run ahead of the clock.

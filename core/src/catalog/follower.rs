@@ -240,7 +240,7 @@ impl Follower {
         }
         own.check_lineage(me, &other.any_lineage())?;
         let is_rival = other.era() == own.era()
-            && (own.recovered_by.zip(other.recovered_by)).is_some_and(|(own, other)| own != other);
+            && own.recovered_by.zip(other.recovered_by).is_some_and(|(own, other)| own != other);
         let is_newer = !is_rival
             && (other.era(), other.offset) > (own.era(), own.offset)
             && other.topology.revision >= own.topology.revision

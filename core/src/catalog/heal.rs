@@ -118,7 +118,7 @@ impl Healer {
                 _ => format!("it looks for another target in {left} s"),
             };
             let who = obstacle.map(|it| catalog.explain(node, &it));
-            (self.waits).extend(who.map(|it| format!("operation {id} waits for {it}; {end}")));
+            self.waits.extend(who.map(|it| format!("operation {id} waits for {it}; {end}")));
         }
         if due.is_empty() {
             return Vec::new();
@@ -130,7 +130,7 @@ impl Healer {
     /// Cancels an operation whose copy has met lost blocks. The next plan leaves that log out.
     fn give_up_blocks(&mut self, now: Nanos, catalog: &Catalog, health: &Health) -> Option<Change> {
         let running = catalog.running.as_ref()?;
-        let group = (running.active.keys()).find(|it| catalog.awaits_lost_blocks(**it, health))?;
+        let group = running.active.keys().find(|it| catalog.awaits_lost_blocks(**it, health))?;
         // A survey that misses the leader does not restart the delay.
         let known = self.blocked_since.filter(|it| (it.0, it.1) == (running.id, *group));
         let (id, since) = (running.id, known.map_or(now, |it| it.2));

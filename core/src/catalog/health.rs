@@ -72,10 +72,10 @@ impl Health {
     pub fn observe_faults(&mut self, node: NodeId, replicas: &[ReplicaSummary]) {
         let unfit = replicas.iter().filter(|it| !it.is_healthy);
         self.unfit.extend(unfit.map(|it| (it.group, node)));
-        let lost = (replicas.iter()).filter(|it| it.is_leader && it.has_lost_blocks);
+        let lost = replicas.iter().filter(|it| it.is_leader && it.has_lost_blocks);
         self.uncopyable.extend(lost.map(|it| it.group));
         let stalls = replicas.iter().any(|it| it.stalls);
-        (self.obstacles.entry(node).or_default()).extend(stalls.then_some(Obstacle::DiskSlow));
+        self.obstacles.entry(node).or_default().extend(stalls.then_some(Obstacle::DiskSlow));
     }
 
     /// Adds a node's answer to a status request, which has no sizes and no faults of disks.
@@ -90,7 +90,7 @@ impl Health {
         }
         let unfit = [ReplicaState::Unsure, ReplicaState::Diverged].map(ReplicaState::code);
         let unfit = status.groups.iter().filter(|it| unfit.contains(&it.state));
-        (self.unfit).extend(unfit.map(|it| (GroupId(it.group), node)));
+        self.unfit.extend(unfit.map(|it| (GroupId(it.group), node)));
     }
 
     /// Whether a node has answered.
@@ -102,7 +102,7 @@ impl Health {
     /// The pairs of running nodes of which the first gets no answer from the second.
     pub fn bad_links(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
         let links = self.obstacles.iter().flat_map(|(node, obstacles)| {
-            (obstacles.iter().filter_map(Obstacle::peer)).map(|peer| (*node, peer))
+            obstacles.iter().filter_map(Obstacle::peer).map(|peer| (*node, peer))
         });
         links.filter(|it| self.is_up(it.1))
     }
@@ -132,7 +132,7 @@ impl Health {
         };
         let says = |node, peer| self.reports(node).contains(&Obstacle::BrokenLink(peer));
         let reached =
-            (voters.iter()).filter(|it| runs(**it) && !says(node, **it) && !says(**it, node));
+            voters.iter().filter(|it| runs(**it) && !says(node, **it) && !says(**it, node));
         runs(node) && 2 * reached.count() > voters.len()
     }
 
@@ -153,7 +153,7 @@ impl Health {
         let works = |peer| peers(peer) && fitness::judge(duty, own(peer)).is_ok();
         let lost = |node| BTreeSet::from_iter(self.unlinked(node).filter(|it| works(*it)));
         let links = lost(node);
-        let blamed = (links.iter()).find(|it| (lost(**it).len(), **it) < (links.len(), node));
+        let blamed = links.iter().find(|it| (lost(**it).len(), **it) < (links.len(), node));
         fitness::judge(duty, own(node).chain(blamed.copied().map(Obstacle::BrokenLink)))
     }
 
@@ -211,7 +211,7 @@ impl Catalog {
         for (node, obstacles) in health.obstacles.clone() {
             let peers = obstacles.iter().filter_map(Obstacle::peer);
             for (from, to) in peers.flat_map(|peer| [(node, peer), (peer, node)]) {
-                (health.obstacles.entry(from).or_default()).push(Obstacle::BrokenLink(to));
+                health.obstacles.entry(from).or_default().push(Obstacle::BrokenLink(to));
             }
         }
         let failed = |group, voters: &[NodeId]| health.failed(group, voters, Duty::Commit);

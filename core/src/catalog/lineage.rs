@@ -82,7 +82,7 @@ impl Catalog {
     pub fn check_lineage(&self, me: NodeId, peer: &Lineage) -> Result<(), FollowError> {
         let era = self.era();
         if peer.era <= era {
-            let starts = (self.recovered_by.zip(peer.recovered_by)).filter(|_| peer.era == era);
+            let starts = self.recovered_by.zip(peer.recovered_by).filter(|_| peer.era == era);
             return match starts {
                 Some((own, other)) if other < own => Err(FollowError::OtherRecovery),
                 _ => Ok(()),

@@ -130,7 +130,8 @@ impl Catalog {
         summary: String,
         moves: Moves,
     ) -> Result<Outcome, Refusal> {
-        let pending = (self.resolve_targets(&moves))
+        let pending = self
+            .resolve_targets(&moves)
             .filter(|_| self.running.is_none())
             .ok_or_else(Refusal::outdated)?;
         self.store_wanted_counts();

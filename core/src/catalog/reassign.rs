@@ -29,7 +29,7 @@ impl Catalog {
             Some((*group, (!to.is_empty()).then_some(Reassignment { from, to })))
         };
         let logs: Option<Vec<_>> = logs.iter().map(resolve).collect();
-        let (logs, _) = (logs.zip(self.resolve_targets(moves))).ok_or_else(Refusal::outdated)?;
+        let (logs, _) = logs.zip(self.resolve_targets(moves)).ok_or_else(Refusal::outdated)?;
         if !self.running.as_ref().is_some_and(|it| it.is_reassignment) {
             self.start(time, summary, Moves::default())?;
         }
@@ -59,7 +59,7 @@ impl Catalog {
                 running.pending.push_back((group, to, size));
             }
         }
-        (running.pending.make_contiguous()).sort_by_key(|it| it.0 == CATALOG);
+        running.pending.make_contiguous().sort_by_key(|it| it.0 == CATALOG);
         let left = running.pending.iter().map(|it| &it.2);
         let (left, id) = (left.chain(running.active.values()), running.id);
         let operation = self.history.iter_mut().rfind(|it| it.id == id);

@@ -79,7 +79,7 @@ impl Catalog {
             removed.iter().map(|node| self.topology.name_of(*node).to_owned()).collect();
         recovery.removed.sort_unstable();
         let nodes = self.topology.nodes.clone().into_iter();
-        (self.former_nodes).extend(nodes.filter(|(id, _)| removed.contains(id)));
+        self.former_nodes.extend(nodes.filter(|(id, _)| removed.contains(id)));
         self.unregister(&removed);
         self.record(time, format!("recover from {}", self.names(&kept)));
         self.advance_moves(time);
@@ -151,7 +151,7 @@ impl Catalog {
     /// Turns off a log's retention and compaction in a recovered state, which may lack such a change.
     #[doc(hidden)]
     pub fn lift_limits(&mut self, name: &str) -> Result<(), Refusal> {
-        let (group, _) = (self.user_logs().find(|(_, log)| log.name == name)).ok_or_else(|| {
+        let (group, _) = self.user_logs().find(|(_, log)| log.name == name).ok_or_else(|| {
             let reason = format!("the recovered cluster has no log named {name}");
             Refusal::new(Check::Invalid, reason, "--dry-run lists the logs with limits")
         })?;

@@ -320,7 +320,7 @@ impl Catalog {
             is_restoring: log.restoring.is_some(),
             settings: log.settings.clone(),
         });
-        let archive = (self.topology.archive.as_ref()).filter(|_| self.topology.level >= Level::V5);
+        let archive = self.topology.archive.as_ref().filter(|_| self.topology.level >= Level::V5);
         Overview {
             archive_grace: archive.map(|it| it.grace.seconds()),
             archive_waiting: archive.and_then(|it| it.grace.waiting()),

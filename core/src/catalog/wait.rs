@@ -58,7 +58,7 @@ impl Catalog {
 
     /// A move needs its learners, its leader, and majorities of the old and the new voters.
     fn causes(&self, group: GroupId, health: &Health) -> Vec<Cause> {
-        let judge = |node| (health.judge(node, Duty::Hold)).and(health.judge(node, Duty::Commit));
+        let judge = |node| health.judge(node, Duty::Hold).and(health.judge(node, Duty::Commit));
         let works = |node: &NodeId| judge(*node).is_ok();
         let leader = health.leaders.get(&group).copied();
         let mut needed: BTreeSet<NodeId> = self.learners_of(group).chain(leader).collect();

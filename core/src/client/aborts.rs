@@ -92,7 +92,7 @@ impl AbortCache {
     /// To make room, it first drops the sections below `position`, which the reader has passed.
     fn add_section(&mut self, log: GroupId, section: Section, position: u64) {
         if self.section_cost > CACHED_COUNT_MAX {
-            (self.sections).retain(|key, _| !((log, 0)..(log, position)).contains(key));
+            self.sections.retain(|key, _| !((log, 0)..(log, position)).contains(key));
             self.section_cost = self.sections.values().map(Section::cost).sum();
             if self.section_cost > CACHED_COUNT_MAX / 2 {
                 (self.sections, self.section_cost) = <_>::default();
@@ -237,7 +237,8 @@ impl AbortSearch {
         self.link_count += u32::from(is_spanned);
         self.decide(marker);
         self.previous = marker.previous_abort;
-        self.earlier = (marker.earlier_abort)
+        self.earlier = marker
+            .earlier_abort
             .filter(|it| Some(*it) != self.previous && *it >= self.end && !is_spanned);
     }
 
@@ -278,7 +279,7 @@ mod tests {
         fn write(&mut self, producer: u64) {
             if self.state.of(producer).is_none() {
                 let transaction = OpenTransaction { producer, epoch: 0, first_offset: self.end() };
-                (self.state).apply(&Step::Begin(Ticket::default(), transaction));
+                self.state.apply(&Step::Begin(Ticket::default(), transaction));
             }
             self.entries.push(Ok((producer, true)));
         }
@@ -287,7 +288,7 @@ mod tests {
             let (Some(open), end) = (self.state.of(producer), self.end()) else {
                 return;
             };
-            let marker = (self.state).marker(open, is_commit, Ticket::default(), Offset(end));
+            let marker = self.state.marker(open, is_commit, Ticket::default(), Offset(end));
             self.state.apply(&Step::End(marker));
             self.entries.push(Err(marker));
             if !is_commit {

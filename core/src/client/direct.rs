@@ -206,7 +206,7 @@ impl Direct {
     }
 
     pub(super) fn next_timer(&self, now: Nanos, expiry: Expiry) -> Option<Nanos> {
-        let expiry = (self.list.front()).map(|it| expiry.of(it.since, it.extra_time))?;
+        let expiry = self.list.front().map(|it| expiry.of(it.since, it.extra_time))?;
         Some(if self.resend_at > now { expiry.min(self.resend_at) } else { expiry })
     }
 

@@ -129,7 +129,7 @@ impl FetchedBlocks {
     /// See [`Fetched::records`].
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
         let blocks = check(&self.slices, self.is_verified, group, from)?;
-        if (blocks.iter()).any(|(block, _)| block.needs_expansion() || block.stub().is_some()) {
+        if blocks.iter().any(|(block, _)| block.needs_expansion() || block.stub().is_some()) {
             let messages = Part::decode_all(self.split(&blocks, from)?, from.0);
             let record = |it: StoredMessage| Record {
                 offset: Offset(it.offset),

@@ -21,7 +21,7 @@ impl FetchedBlocks {
         let (stability, start) = Stability::decode(first)?;
         first.advance(start);
         // A transaction begins between two blocks.
-        for slice in (self.slices.iter_mut()).filter(|_| isolation == Isolation::Committed) {
+        for slice in self.slices.iter_mut().filter(|_| isolation == Isolation::Committed) {
             let mut size = 0;
             let has_unstable = headers(slice).any(|header| {
                 let is_unstable = header.first_offset.0 >= stability.stable_end;
@@ -59,7 +59,7 @@ impl Outline {
             let first = append.first_offset.0;
             let offsets = first..first + u64::from(append.header.record_count);
             // Only a Kafka batch without a stub says whether it is in a transaction.
-            let may_abort = (append.batch()).is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
+            let may_abort = append.batch().is_none_or(|it| it.attributes() & TRANSACTIONAL != 0);
             outline.push(append.header.producer.0, offsets, may_abort, append.marker());
         }
         outline

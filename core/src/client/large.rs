@@ -41,7 +41,7 @@ impl Records {
         let time = messages.iter().filter_map(|it| it.timestamp).max();
         let mut builder = RecordsBuilder::new();
         messages.into_iter().for_each(|it| builder.push_message(it));
-        (builder.finish()).into_large(time.unwrap_or(0), false, fragment_size)
+        builder.finish().into_large(time.unwrap_or(0), false, fragment_size)
     }
 
     /// A large append of a payload from [`Batch::to_payload`].

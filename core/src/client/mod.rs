@@ -376,7 +376,7 @@ impl Client {
     pub fn on_progress(&mut self, at: Nanos, connection: ConnectionId) {
         self.rpc.on_progress(at, connection);
         if let Some(endpoint) = self.session.on_progress(at, connection) {
-            (self.surveys.iter_mut()).for_each(|it| it.on_progress(at, endpoint));
+            self.surveys.iter_mut().for_each(|it| it.on_progress(at, endpoint));
         }
     }
 

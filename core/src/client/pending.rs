@@ -79,7 +79,7 @@ impl Pending {
 
     /// The requests of a list whose time has come.
     pub(super) fn until(&self, list: List, now: Nanos) -> Vec<Key> {
-        let entries = (self.index).range((list, Nanos(0), (0, 0))..=(list, now, KEY_MAX));
+        let entries = self.index.range((list, Nanos(0), (0, 0))..=(list, now, KEY_MAX));
         entries.map(|it| it.2).collect()
     }
 }

@@ -193,7 +193,7 @@ mod tests {
             let mut page = ahead.take(from);
             if page.is_none() {
                 ahead.fill(from..end, |from, size| fetch(now, from, size));
-                page = (ahead.slots.is_empty()).then(|| fetch(now, from, FETCH_SIZE_MAX));
+                page = ahead.slots.is_empty().then(|| fetch(now, from, FETCH_SIZE_MAX));
             }
             if let Some((at, page)) = page {
                 now = now.max(at);

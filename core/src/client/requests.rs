@@ -443,8 +443,7 @@ impl Requests {
         for key in self.pending.until(List::Expiring, now) {
             let mut pending = self.pending.take(key);
             pending.follow_flow(rpc);
-            if let Some(overdue) =
-                (pending.current).take_if(|it| it.due.after(REPLY_TIMEOUT) <= now)
+            if let Some(overdue) = pending.current.take_if(|it| it.due.after(REPLY_TIMEOUT) <= now)
                 && let Some(lost_blocks) = &mut pending.lost_blocks
             {
                 lost_blocks.tried.push(overdue.connection);
@@ -467,11 +466,11 @@ impl Requests {
 
     /// Ends all requests as not authorised.
     pub(super) fn deny_all(&mut self, effects: &mut Effects) {
-        (self.pending.take_all()).for_each(|it| it.refuse(AppendError::Denied, effects));
+        self.pending.take_all().for_each(|it| it.refuse(AppendError::Denied, effects));
     }
 
     pub(super) fn fail_all(&mut self, error: AskError, effects: &mut Effects) {
-        (self.pending.take_all()).for_each(|it| it.fail(error, effects));
+        self.pending.take_all().for_each(|it| it.fail(error, effects));
     }
 
     /// The time of the next retry or timeout.

@@ -149,7 +149,7 @@ impl Rpc {
     }
 
     fn position(&self, connection: ConnectionId) -> Option<usize> {
-        (self.awaiting.iter()).position(|it| it.connection == connection)
+        self.awaiting.iter().position(|it| it.connection == connection)
     }
 
     pub(super) fn send<B: Body>(
@@ -245,7 +245,7 @@ impl Rpc {
     }
 
     pub(super) fn on_progress(&mut self, at: Nanos, connection: ConnectionId) {
-        if let Some(it) = (self.awaiting.iter_mut()).find(|it| it.connection == connection) {
+        if let Some(it) = self.awaiting.iter_mut().find(|it| it.connection == connection) {
             (it.still_since, it.flow.heard_at) = (it.still_since.max(at), it.flow.heard_at.max(at));
         }
     }
@@ -255,7 +255,7 @@ impl Rpc {
     }
 
     pub(super) fn flow(&self, connection: ConnectionId) -> Flow {
-        (self.position(connection)).map_or_else(Flow::default, |at| self.awaiting[at].flow)
+        self.position(connection).map_or_else(Flow::default, |at| self.awaiting[at].flow)
     }
 
     /// Removes and returns the request that a reply answers; `None` if it is not outstanding.
@@ -319,7 +319,7 @@ impl Rpc {
 
     /// A connection that has had outstanding requests for `silence` without any progress.
     pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
-        let silent = (self.awaiting.iter()).filter(|it| it.still_since.after(silence) <= now);
+        let silent = self.awaiting.iter().filter(|it| it.still_since.after(silence) <= now);
         silent.map(|it| it.connection).min()
     }
 
@@ -334,7 +334,7 @@ impl Rpc {
             |it| matches!(it.1, Purpose::Append(to, _) | Purpose::Direct(to) if to == group),
         );
         let is_silent = |at: usize| self.awaiting[at].still_since.after(silence) <= now;
-        (appends.map(|it| it.0)).filter(|it| self.position(*it).is_some_and(is_silent)).min()
+        appends.map(|it| it.0).filter(|it| self.position(*it).is_some_and(is_silent)).min()
     }
 
     /// The earliest time since which a connection with outstanding requests has made no progress.

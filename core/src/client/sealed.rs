@@ -100,7 +100,7 @@ impl Sealed {
 
     /// Whether later appends must wait, because the leader would refuse them until it has this one's stub.
     pub(super) fn is_uploading(&self) -> bool {
-        let count = (self.parts.first()).map_or(0, |it| it.records.fragments().len());
+        let count = self.parts.first().map_or(0, |it| it.records.fragments().len());
         count > 0 && (self.step <= count as u64 || self.current.is_none())
     }
 

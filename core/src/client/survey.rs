@@ -68,7 +68,7 @@ impl Survey {
     }
 
     pub(super) fn on_progress(&mut self, at: Nanos, endpoint: usize) {
-        if (self.targets.iter()).any(|it| it.endpoint == endpoint && it.result.is_none()) {
+        if self.targets.iter().any(|it| it.endpoint == endpoint && it.result.is_none()) {
             self.deadline = self.deadline.max(at.after(self.timeout));
         }
     }

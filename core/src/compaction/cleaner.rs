@@ -151,7 +151,7 @@ impl Cleaner {
         if is_new_era || kept.manifest.chunk_count == 0 && kept.has_unfinished_run() {
             return self.commit(&step, &mut kept).await;
         }
-        let work = (self.plan(&step, &kept.manifest, kept.has_unfinished_run())).await?;
+        let work = self.plan(&step, &kept.manifest, kept.has_unfinished_run()).await?;
         if work == Work::default() && !has_changed {
             self.manifest = Some(kept.manifest);
             return Ok(());
@@ -298,7 +298,7 @@ impl Cleaner {
         } else if !is_due(settings.lag_min_ms) {
             return Ok(false);
         }
-        let cost = (Append::plain(manifest.encode()).size()).saturating_sub(SMALL_WRITE_SIZE);
+        let cost = Append::plain(manifest.encode()).size().saturating_sub(SMALL_WRITE_SIZE);
         let is_enough = |size| size >= STORE_WEIGHT * cost;
         let new = new.start..new.end.min(step.offsets.stored.end);
         Ok(is_enough(self.undated.count(step, new, is_enough).await?))
@@ -310,7 +310,9 @@ impl Cleaner {
         step: &Step<'_, L, impl Host>,
         it: &Manifest,
     ) -> Result<u64, Error<L::Cause>> {
-        let by_age = (step.policy.age_max())
+        let by_age = step
+            .policy
+            .age_max()
             .map(|age| self.appended.older_than(age, step.host.dates().earliest));
         let mut start = by_age.unwrap_or(0);
         if let Some(limit) = step.policy.retention.bytes.filter(|_| it.chunk_count > 0) {
@@ -354,7 +356,7 @@ impl Cleaner {
         goal: &Goal,
     ) -> Result<bool, Error<L::Cause>> {
         let (policy, now) = (step.policy, step.host.dates().earliest);
-        if (manifest.first_tombstone).is_some_and(|it| it < goal.tombstone_end)
+        if manifest.first_tombstone.is_some_and(|it| it < goal.tombstone_end)
             && now.saturating_sub(manifest.cleaned.last().1) >= goal.tombstone_ms / PURGE_COUNT
         {
             return Ok(true);
@@ -372,7 +374,7 @@ impl Cleaner {
         let ratio = policy.compaction.dirty_ratio();
         let is_enough =
             |size: u64| size >= size_min && size as f64 >= ratio * (size + manifest.size) as f64;
-        let size = (self.cleanable.count(step, manifest.end..goal.end, is_enough)).await?;
+        let size = self.cleanable.count(step, manifest.end..goal.end, is_enough).await?;
         Ok(is_enough(size))
     }
 }

@@ -112,7 +112,7 @@ impl Manifest {
         put_witness(&mut key, witness);
         if self.is_measured {
             put_number(&mut key, self.waste);
-            (self.index.iter()).for_each(|span| put_number(&mut key, span.size));
+            self.index.iter().for_each(|span| put_number(&mut key, span.size));
             if self.era > 0 {
                 put_number(&mut key, self.era);
             }
@@ -137,7 +137,7 @@ impl Entry {
                     key.and_then(|mut it| it.chunk_end(bytes.len())),
                 )?,
             }),
-            MANIFEST => (input.manifest(key).filter(|_| input.0.is_empty())).map(Self::Manifest),
+            MANIFEST => input.manifest(key).filter(|_| input.0.is_empty()).map(Self::Manifest),
             _ => None,
         }
     }
@@ -251,7 +251,7 @@ impl<'a> Input<'a> {
 
     /// The offset after a chunk's last record, if the key is for a chunk of this size.
     fn chunk_end(&mut self, size: usize) -> Option<u64> {
-        (self.bounded()).filter(|_| self.number() == Some(size as u64))
+        self.bounded().filter(|_| self.number() == Some(size as u64))
     }
 
     fn manifest(&mut self, key: Option<Self>) -> Option<Manifest> {
@@ -282,7 +282,7 @@ impl<'a> Input<'a> {
                     span.size = key.bounded()?;
                 }
                 it.era = key.number().unwrap_or(0);
-                let sum = (it.index.iter()).try_fold(0_u64, |sum, it| sum.checked_add(it.size));
+                let sum = it.index.iter().try_fold(0_u64, |sum, it| sum.checked_add(it.size));
                 (sum == Some(it.size)).then_some(())?;
             }
         }

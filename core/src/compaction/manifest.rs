@@ -159,7 +159,7 @@ impl Manifest {
             false => self.span_of(self.start),
         };
         let count = self.chunk_count.min(span_count as u64 * self.stride);
-        self.size -= (self.index.drain(..span_count).map(|it| it.size)).sum::<u64>();
+        self.size -= self.index.drain(..span_count).map(|it| it.size).sum::<u64>();
         self.chunk_count -= count;
         self.base += count * RECORD_COUNT;
         if self.chunk_count == 0 {
@@ -186,7 +186,7 @@ impl Manifest {
         number: u64,
         size: u32,
     ) -> Result<Vec<StoredChunk>, Error<L::Cause>> {
-        let appends = (logs.read_kept(self.base + number * RECORD_COUNT, size)).await?;
+        let appends = logs.read_kept(self.base + number * RECORD_COUNT, size).await?;
         let (mut chunks, mut plain_size) = (Vec::new(), 0);
         for append in appends.into_iter().take((self.chunk_count - number) as usize) {
             let stored_size = append.size();

@@ -102,7 +102,7 @@ impl Records {
                 timestamp: it.timestamp,
                 key: it.key.map(share),
                 value: it.value.map(share),
-                headers: (it.headers.map(|it| (share(it.0), it.1.map(share)))).collect(),
+                headers: it.headers.map(|it| (share(it.0), it.1.map(share))).collect(),
             },
         })
     }

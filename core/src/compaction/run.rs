@@ -164,7 +164,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             return Ok(None);
         };
         let stored = self.logs.offsets(true).await?.stored;
-        Ok((attempt.witness.holds(self.logs, &stored).await?).then_some(attempt))
+        Ok(attempt.witness.holds(self.logs, &stored).await?.then_some(attempt))
     }
 
     /// Reads the keys of the new records, and lowers the goal to what fits in the table.
@@ -215,7 +215,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         };
         while output.manifest.chunk_count < written.chunk_count {
             let number = output.manifest.chunk_count;
-            for chunk in (written.read_chunks(self.logs, number, self.sizes.read)).await? {
+            for chunk in written.read_chunks(self.logs, number, self.sizes.read).await? {
                 let mut span = Span {
                     first_offset: chunk.records.offsets().start,
                     time_max: None,
@@ -290,7 +290,9 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
         {
             return Ok(());
         }
-        let size_max = (output.chunk_size.max(CHUNK_RECORD_COUNT * message.size()))
+        let size_max = output
+            .chunk_size
+            .max(CHUNK_RECORD_COUNT * message.size())
             .min(CHUNK_GROWTH_MAX * self.sizes.chunk);
         let full = chunk.take_if(|it| it.size() + message.size() > size_max);
         self.flush(full, output).await?;
@@ -320,7 +322,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             let at = output.manifest.chunks_end();
             self.logs.append_kept(at, append).await?;
         }
-        (output.manifest).add_chunk(Span { size, ..span }, self.sizes.index_count);
+        output.manifest.add_chunk(Span { size, ..span }, self.sizes.index_count);
         output.written_end = end;
         output.chunk_size = self.sizes.chunk * (plain_size / size as usize).max(1);
         self.host.pause().await;
@@ -331,7 +333,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
 /// Gives each field a buffer of its own.
 fn unshare(message: &mut Message) {
     let headers =
-        (message.headers.iter_mut()).flat_map(|(name, value)| value.iter_mut().chain([name]));
+        message.headers.iter_mut().flat_map(|(name, value)| value.iter_mut().chain([name]));
     for field in headers.chain(&mut message.key).chain(&mut message.value) {
         *field = field.to_vec().into();
     }

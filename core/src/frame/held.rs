@@ -169,7 +169,7 @@ impl<C: AsRef<[u8]>> Held<C> {
     /// The first bytes that are contiguous.
     #[inline]
     pub(super) fn front(&self) -> &[u8] {
-        (self.segments.front()).map_or(&[], |it| &it.bytes()[self.skip..])
+        self.segments.front().map_or(&[], |it| &it.bytes()[self.skip..])
     }
 
     /// `size` bytes from `at` on; all of them must be there.

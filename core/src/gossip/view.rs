@@ -83,8 +83,7 @@ impl View {
     }
 
     pub(super) fn admits(&self, id: NodeId) -> bool {
-        id == self.me.claim.id
-            || (self.nodes.as_ref()).is_none_or(|it| it.binary_search(&id).is_ok())
+        id == self.me.claim.id || self.nodes.as_ref().is_none_or(|it| it.binary_search(&id).is_ok())
     }
 
     pub(super) fn restrict_to(&mut self, nodes: &[NodeId]) {

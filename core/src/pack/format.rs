@@ -71,7 +71,7 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Ve
 /// Whether both copies of the header in a pack's first [`DATA_AT`] bytes are valid.
 #[must_use]
 pub fn is_whole(start: &[u8]) -> bool {
-    (start.chunks(HEADER_SIZE)).all(|copy| decode(copy).is_some())
+    start.chunks(HEADER_SIZE).all(|copy| decode(copy).is_some())
 }
 
 /// The entries in the first valid copy of the header.

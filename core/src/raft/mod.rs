@@ -411,8 +411,7 @@ impl Raft {
     /// Call it after a vote request. If the candidate has got the vote, it gets time for this round trip.
     pub(crate) fn await_candidate(&mut self, candidate: NodeId, round_trip: Nanos) {
         if self.leader.is_none() && self.hard.vote == Some(candidate) {
-            self.candidate_due =
-                (self.now).after(Nanos(timer::ROUND_TRIPS_PER_WAIT * round_trip.0));
+            self.candidate_due = self.now.after(Nanos(timer::ROUND_TRIPS_PER_WAIT * round_trip.0));
         }
     }
 

@@ -184,7 +184,7 @@ impl Guard {
         if remote.checked_at == self.update_count {
             return Ok(());
         }
-        (remote.reads).retain(|(_, group)| !self.topology.is_deleted(*group));
+        remote.reads.retain(|(_, group)| !self.topology.is_deleted(*group));
         let needs = remote.reads.iter().map(|(right, group)| match self.topology.logs.get(group) {
             Some(log) => Need::On(*right, Resource::Log, main_name(&log.name).unwrap_or(&log.name)),
             None => Need::Admin,

@@ -167,7 +167,7 @@ impl Shard {
     pub fn padding(&mut self) -> Bytes {
         const JUMBO_PACKET_SIZE: usize = 9_216;
         let frame = self.peers().state_frame();
-        (frame.repeat(JUMBO_PACKET_SIZE.div_ceil(frame.len().max(1)))).into()
+        frame.repeat(JUMBO_PACKET_SIZE.div_ceil(frame.len().max(1))).into()
     }
 
     /// The range in which an operator may bound the election timeout.

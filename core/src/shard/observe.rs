@@ -143,13 +143,14 @@ impl Shard {
             slow_append_time: self.cx.stages.slow_time,
             stages: self.cx.stages.histograms(),
             election_counts: self.cx.elections.counts,
-            timeout: (groups.iter().next())
+            timeout: groups
+                .iter()
+                .next()
                 .map(|_| (liveness.timeouts().election, liveness.reason())),
             replicas: self.count_replicas(&mut peers),
             peers,
             log_sizes: self.log_sizes(),
-            catalog_has_leader: (groups.find(CATALOG))
-                .map(|it| groups[it].raft().leader().is_some()),
+            catalog_has_leader: groups.find(CATALOG).map(|it| groups[it].raft().leader().is_some()),
             journal_free_bytes: self.replicas.journal.pressure().size_free,
             unsegmented_bytes: self.replicas.sizes.unsegmented,
             backpressure: self.cx.backpressure,
@@ -165,7 +166,7 @@ impl Shard {
 
     fn log_sizes(&self) -> Vec<LogSize> {
         let groups = &self.replicas.groups;
-        let of_users = (groups.iter()).filter(|it| it.id() != CATALOG && !it.log().is_kept());
+        let of_users = groups.iter().filter(|it| it.id() != CATALOG && !it.log().is_kept());
         let sizes = of_users.map(|group| {
             let kept = group.log().kept.and_then(|id| groups.find(id));
             LogSize {

@@ -213,7 +213,7 @@ impl Shard {
             self.replicas.groups[slot].extend_lease_promise(self.cx.now.after(setup.read_lease));
         }
         // An earlier process may have shared the files before the open one.
-        let open_file = (self.cx.shape.ring).file_of(self.replicas.journal.last_lsn());
+        let open_file = self.cx.shape.ring.file_of(self.replicas.journal.last_lsn());
         self.storage.set_sharing(setup.shared_percent_min, open_file);
     }
 

@@ -115,7 +115,10 @@ impl<'a> Query<'a> {
         let stalls = self.0.replication.has_stalled_disk(self.0.cx.now);
         let groups = &self.0.replicas.groups;
         let lost = Vec::from_iter(self.0.repair.with_lost_blocks().map(|it| groups[it].id()));
-        (groups.slots().into_iter().map(|slot| (slot, &groups[slot])))
+        groups
+            .slots()
+            .into_iter()
+            .map(|slot| (slot, &groups[slot]))
             .map(|(slot, group)| ReplicaSummary {
                 group: group.id(),
                 size: group.segments().size()

@@ -79,7 +79,10 @@ impl Shape {
         }
         let local = log.tiering.local().and_then(|it| it.bytes);
         let wanted = [log.granularity.bytes, local.map(|it| it / LOCAL_SEGMENT_PART)];
-        let size = (wanted.into_iter().flatten().min()?)
+        let size = wanted
+            .into_iter()
+            .flatten()
+            .min()?
             .max(local.or(log.retention?.bytes)? / GRANULE_COUNT_MAX)
             .max(self.segment_write_size as u64 / 2);
         (size < self.segment_size_max).then_some(size)

@@ -81,7 +81,11 @@ impl Shard {
             storage: self.cx.config.storage.clone().into_bytes(),
             groups: slots.iter().map(|slot| group_status(&groups[*slot])).collect(),
             progress: slots.iter().flat_map(|slot| self.progress(*slot)).collect(),
-            stages: (self.cx.stages.summary().into_iter())
+            stages: self
+                .cx
+                .stages
+                .summary()
+                .into_iter()
                 .chain(self.cx.backpressure.summary(self.cx.now))
                 .chain(
                     is_receiving.then(|| StageStatus {
@@ -127,7 +131,7 @@ impl Shard {
         members.retain(|_| is_leader);
         let founders = &self.cx.config.voters;
         members.sort_by_key(|node| founders.iter().take_while(|it| it.id != *node).count());
-        (members.into_iter()).map(move |node| self.replica_status(slot, node))
+        members.into_iter().map(move |node| self.replica_status(slot, node))
     }
 
     /// A member of a group that this node leads.

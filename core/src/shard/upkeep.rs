@@ -88,7 +88,7 @@ impl Shard {
     /// Plans the sleep of the changed groups again, or wakes them, if that is due.
     pub(super) fn review_groups(&mut self) {
         let (now, durable) = (self.cx.now, self.replicas.journal.durable());
-        let is_due = (self.upkeep.waits_since).is_some_and(|it| self.review_at(it) <= now);
+        let is_due = self.upkeep.waits_since.is_some_and(|it| self.review_at(it) <= now);
         if is_due || durable >= self.upkeep.review_lsn || !self.may_defer() {
             self.upkeep.waits_since = None;
             self.upkeep.review_lsn = Lsn(durable.0

@@ -87,7 +87,7 @@ impl SharedFiles {
             found.lists.insert(Name::Table(file), table.is_some());
         }
         for Span { segment, map, .. } in table.unwrap_or_default().spans {
-            let is_recent = (lock(&self.lookup).recent(segment).iter()).any(|it| it.file == file);
+            let is_recent = lock(&self.lookup).recent(segment).iter().any(|it| it.file == file);
             if !is_recent
                 && covers(covered, segment, map.position())
                 && !state.is_deleted(disk, segment)?
@@ -110,15 +110,14 @@ impl SharedFiles {
     ) -> Result<Findings, D::Error> {
         let mut found = self.check(disk, covered)?;
         let known = std::mem::take(&mut lock(&self.state).lost_lists);
-        let is_verified =
-            is_verified && (found.lists.iter()).all(|it| *it.1 || known.contains(it.0));
+        let is_verified = is_verified && found.lists.iter().all(|it| *it.1 || known.contains(it.0));
         // The maps come first, because a table is rebuilt from them.
         let mut may_rebuild = is_verified;
         for (name, is_valid) in found.lists.iter_mut().rev() {
             // A full disk may refuse the write. The next check tries again.
             *is_valid = self.rewrite(disk, *name, may_rebuild).unwrap_or(false);
             may_rebuild &= *is_valid;
-            (lock(&self.state).lost_lists).extend((!*is_valid).then_some(*name));
+            lock(&self.state).lost_lists.extend((!*is_valid).then_some(*name));
         }
         Ok(found)
     }
@@ -160,7 +159,7 @@ impl SharedFiles {
             if state.is_deleted(disk, segment)? || state.lost_lists.contains(&Name::Map(segment)) {
                 continue;
             }
-            if (lock(&self.lookup).recent(segment).iter()).any(|it| it.file == file) {
+            if lock(&self.lookup).recent(segment).iter().any(|it| it.file == file) {
                 self.merge(disk, state, segment)?;
             }
             if is_verified {

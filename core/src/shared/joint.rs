@@ -76,8 +76,8 @@ pub struct JointRead {
 
 impl JointRead {
     fn new(spans: Vec<Span>) -> Self {
-        let numbered = (spans.iter().enumerate())
-            .flat_map(|(at, it)| it.map.sources().map(move |it| (it, at)));
+        let numbered =
+            spans.iter().enumerate().flat_map(|(at, it)| it.map.sources().map(move |it| (it, at)));
         let mut extents = Vec::from_iter(numbered);
         extents.sort_unstable_by_key(|it| it.0.start);
         let (mut requests, mut wanted_size) = (VecDeque::<Request>::new(), 0);
@@ -116,7 +116,7 @@ impl JointRead {
 
     /// The positions and sizes that are still to be read, in order.
     pub fn requests(&self) -> impl Iterator<Item = (u64, usize)> {
-        (self.requests.iter()).map(|it| (it.0.start, (it.0.end - it.0.start) as usize))
+        self.requests.iter().map(|it| (it.0.start, (it.0.end - it.0.start) as usize))
     }
 
     /// Takes the result of the first request, and returns its valid blocks. An ordinary read reports any others.

@@ -131,7 +131,7 @@ impl SharedFiles {
         let is_complete = recent.is_empty();
         for span in recent {
             // If the map is lost, so is its record that a later span has cancelled earlier ones.
-            let count = (list.spans).partition_point(|it| it.range().end <= span.range().start);
+            let count = list.spans.partition_point(|it| it.range().end <= span.range().start);
             list.spans.truncate(count);
             list.spans.push(span);
         }
@@ -168,7 +168,7 @@ impl SharedFiles {
             let lookup = &mut *lock(&self.lookup);
             lookup.has_files = true;
             lookup.add(spans.to_vec());
-            (spans.iter()).for_each(|span| lookup.set_free(span.segment, span.range().end));
+            spans.iter().for_each(|span| lookup.set_free(span.segment, span.range().end));
         }
         let table = SpanList { next_file: state.next_file, spans: spans.to_vec() };
         disk.put(Name::Table(file), &table.encode())?;
@@ -226,7 +226,7 @@ impl SharedFiles {
         let (list, _) = self.resolve(disk, segment)?;
         state.next_file = state.next_file.max(list.next_file);
         // A span can contain the position if it was overwritten while the shard had no shared file.
-        let count = (list.spans).partition_point(|span| span.range().end <= position);
+        let count = list.spans.partition_point(|span| span.range().end <= position);
         if count < list.spans.len() {
             self.truncate(disk, state, segment, list, count)?;
         }

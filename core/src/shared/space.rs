@@ -169,7 +169,7 @@ impl SharedFiles {
     pub fn on_journal_replaced(&self) {
         let space = &mut lock(&self.state).space;
         let newest = space.files.values_mut().rev();
-        (newest.take(JOURNAL_FILE_COUNT as usize)).for_each(|file| file.is_punched = false);
+        newest.take(JOURNAL_FILE_COUNT as usize).for_each(|file| file.is_punched = false);
     }
 
     /// Does one step of background work, and copies `copy_size` bytes at most. The disk has `free_size` bytes
@@ -302,7 +302,7 @@ impl SharedFiles {
         let state = &mut *lock(&self.state);
         let first = |span: &Span| state.first_segments.get(&span.segment.0).copied();
         spans.retain(|span| first(span) <= Some(span.segment.1));
-        (state.space.files.entry(file).or_default()).live_size = live_size(&spans);
+        state.space.files.entry(file).or_default().live_size = live_size(&spans);
         Ok(Some(spans))
     }
 

@@ -57,7 +57,7 @@ pub(super) fn run(seed: u64) -> usize {
     let first = running.first().expect("one history continues");
     let lineage = first.follower.catalog().lineage();
     assert!(
-        (running.iter()).all(|it| it.follower.catalog().shares_history(lineage.as_ref())),
+        running.iter().all(|it| it.follower.catalog().shares_history(lineage.as_ref())),
         "nodes that reach each other serve one history"
     );
     NODE_COUNT - running.len()
@@ -98,7 +98,7 @@ impl World {
         let mut state = self.catalog(node).clone();
         let names = state.topology().nodes.values().map(|it| it.name.clone());
         let kept = Vec::from_iter(names.filter(|_| !self.rng.one_in(4)));
-        if (state.recover(self.clock(node), node_id(node), &kept)).is_ok() {
+        if state.recover(self.clock(node), node_id(node), &kept).is_ok() {
             self.nodes[node].follower = Follower::new(state);
         }
     }
@@ -122,7 +122,7 @@ impl World {
         let change = Change::CreateLogs(names, LogOptions::default());
         if let Ok((_, Some(action))) = head.catalog().plan(&change, &Health::default()) {
             let entry = head.catalog().entry(self.now + 1, UnixSeconds(0), action);
-            (head.apply(node_id(node), head.catalog().offset(), &entry.encode()))
+            head.apply(node_id(node), head.catalog().offset(), &entry.encode())
                 .expect("the entry is readable");
             let state = head.catalog().clone();
             self.receive(node, state);
@@ -164,7 +164,7 @@ impl World {
         it.has_stopped = it.follower.install(me, state).is_err();
         let logs = &it.follower.catalog().topology().logs;
         assert!(
-            (held.iter()).all(|(group, name)| logs.get(group).is_some_and(|it| it.name == *name)),
+            held.iter().all(|(group, name)| logs.get(group).is_some_and(|it| it.name == *name)),
             "no history that a node joins lacks a log of that node"
         );
     }

@@ -103,7 +103,7 @@ impl Archive {
     /// Whether the node, with this home, is known to belong to the original cluster and not to a copy.
     #[must_use]
     pub fn confirms(&self, node: NodeId, home: u32) -> bool {
-        (self.nodes.get(&node)).is_some_and(|it| it.home == home && it.is_confirmed)
+        self.nodes.get(&node).is_some_and(|it| it.home == home && it.is_confirmed)
     }
 
     #[must_use]

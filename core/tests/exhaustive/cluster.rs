@@ -254,7 +254,11 @@ impl Cluster {
         self.nodes.iter().all(|node| {
             let count = node.raft.commit().0 as usize;
             count <= self.history.committed.len()
-                && (self.history.committed.iter().take(count))
+                && self
+                    .history
+                    .committed
+                    .iter()
+                    .take(count)
                     .zip(node.log())
                     .all(|((a, _), b)| *a == b)
         })

@@ -192,7 +192,7 @@ impl Node {
             let (range, (group, number)) = (span.range(), span.segment);
             let mut bytes = vec![0; (range.end - range.start) as usize];
             let journal = |at, size| self.disk.read(File::Journal(share.ring_position), at, size);
-            (span.fill(range.start, &mut bytes, journal)).expect("a readable journal");
+            span.fill(range.start, &mut bytes, journal).expect("a readable journal");
             (File::Segment(group, number), range.start, bytes.into())
         });
         spans.collect()

@@ -87,7 +87,7 @@ impl Remote {
     }
 
     pub(crate) fn trim(&mut self, now: Nanos, group: GroupId, before: u64, fence: u64) {
-        (self.client).trim(now, group, before, Offset(before), fence, &mut self.effects);
+        self.client.trim(now, group, before, Offset(before), fence, &mut self.effects);
     }
 
     pub(crate) fn disconnect(&mut self, now: Nanos) {

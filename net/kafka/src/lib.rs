@@ -246,7 +246,7 @@ impl ListenerBuilder {
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { ports, options, tokens } = self;
         let (sockets, ports): (_, Vec<_>) =
-            (ports.into_iter()).map(|(socket, port)| (socket, Arc::new(port))).unzip();
+            ports.into_iter().map(|(socket, port)| (socket, Arc::new(port))).unzip();
         let mut addresses = ports.iter().map(|it| it.advertised());
         if let Some(advertised) = addresses.find(|it| split_address(it).is_none()) {
             return Err(io::Error::new(

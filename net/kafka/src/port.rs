@@ -60,7 +60,7 @@ impl Port {
     /// The `HOST:PORT` that clients are told.
     #[must_use]
     pub fn advertised(&self) -> String {
-        (self.advertised.clone()).unwrap_or_else(|| self.address.to_string())
+        self.advertised.clone().unwrap_or_else(|| self.address.to_string())
     }
 
     /// Whether it uses TLS on a node that has a certificate.
@@ -84,8 +84,8 @@ impl Port {
         if !self.accepts(Method::Certificate, security) {
             let builder = ServerConfig::builder_with_provider(Arc::clone(config.crypto_provider()));
             let builder = builder.with_safe_default_protocol_versions().expect("the node has them");
-            let mut own = (builder.with_no_client_auth())
-                .with_cert_resolver(Arc::clone(&config.cert_resolver));
+            let mut own =
+                builder.with_no_client_auth().with_cert_resolver(Arc::clone(&config.cert_resolver));
             own.session_storage = Arc::clone(&config.session_storage);
             own.send_tls13_tickets = config.send_tls13_tickets;
             config = Arc::new(own);

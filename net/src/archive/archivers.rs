@@ -130,7 +130,7 @@ impl Uploader {
         if self.wants_description(tier, host.service.topology().level) {
             let (log, start) = (Arc::clone(&tier.log), tier.start());
             let topology = host.service.topology();
-            let archive = (topology.archive.as_ref()).filter(|_| topology.level >= Level::V5);
+            let archive = topology.archive.as_ref().filter(|_| topology.level >= Level::V5);
             let own = host.service.claim_number.get();
             let claim = archive.and_then(|it| Some(it.claims.last()?.number.max(own)));
             let new = Description { log, start, claim };
@@ -162,7 +162,7 @@ impl Leader {
                 self.tier.log.name
             )),
             Error::Damaged(link) => {
-                (self.service).suspect(self.tier.group, Want::Offset(link.end - 1));
+                self.service.suspect(self.tier.group, Want::Offset(link.end - 1));
                 None
             }
         });
@@ -217,7 +217,7 @@ impl Service {
             };
             uploaders.start(&tiers, Uploader::new, due, |it, tier| it.step(host(tier)));
             let due = |it: &mut Sweeper, tier: &Tier| {
-                (self.held.borrow_mut()).extend(it.held.map(|held| (tier.group, held)));
+                self.held.borrow_mut().extend(it.held.map(|held| (tier.group, held)));
                 it.is_due(tier, now).then_some(0)
             };
             sweepers.start(&tiers, Sweeper::default, due, |mut it, tier| {

@@ -118,10 +118,10 @@ impl Cache {
 
     fn on_refusal(&mut self, now: Instant) {
         let recent =
-            (self.starved).filter(|(_, last)| now.duration_since(*last) < STARVED_TIME_MAX / 2);
+            self.starved.filter(|(_, last)| now.duration_since(*last) < STARVED_TIME_MAX / 2);
         let (since, _) = *self.starved.insert((recent.map_or(now, |it| it.0), now));
         if now.duration_since(since) >= STARVED_TIME_MAX {
-            (self.entries.values_mut()).for_each(|it| it.hold = it.hold.min(SHORT_HOLD));
+            self.entries.values_mut().for_each(|it| it.hold = it.hold.min(SHORT_HOLD));
         }
     }
 
@@ -154,7 +154,7 @@ impl Cache {
     /// Lets an object be downloaded again.
     pub(super) fn on_failure(&mut self, now: Instant, object: u64) {
         let is_old = |(at, _): &(Instant, _)| now.duration_since(*at) > FAILURE_AGE_MAX;
-        (self.entries).retain(|(id, _), it| {
+        self.entries.retain(|(id, _), it| {
             *id != object || !it.download.borrow().as_ref().is_some_and(is_old)
         });
     }

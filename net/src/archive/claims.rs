@@ -113,7 +113,9 @@ impl Service {
                 }
             }
             let topology = self.topology();
-            let is_new = (topology.archive.iter())
+            let is_new = topology
+                .archive
+                .iter()
                 .any(|it| self.claimed.get() != Some(it.id) || it.takes_over);
             if is_new || checked_at.elapsed() > CHECK_PAUSE {
                 let result = match is_new || unwritten.is_some() {
@@ -169,9 +171,8 @@ impl Service {
         loop {
             sleep(PAUSE).await;
             let topology = self.topology();
-            let is_new = |group, held| {
-                (topology.archive.iter()).any(|it| it.grace.needs_report(group, held))
-            };
+            let is_new =
+                |group, held| topology.archive.iter().any(|it| it.grace.needs_report(group, held));
             self.held.borrow_mut().retain(|group, held| is_new(*group, *held));
             let logs =
                 Vec::from_iter(self.held.borrow().clone().into_iter().take(REPORTED_COUNT_MAX));

@@ -96,7 +96,7 @@ impl Service {
 
     /// Runs a check of the claim.
     pub(super) async fn watch<T>(&self, check: impl Future<Output = T>) -> T {
-        (self.note_delay(Subject::OverdueClaim, OVERDUE_TIME, check)).await
+        self.note_delay(Subject::OverdueClaim, OVERDUE_TIME, check).await
     }
 
     /// Writes an object of a log. A slow write to a directory raises the alarm long before it times out.
@@ -111,7 +111,7 @@ impl Service {
         let write = folder.store.put(path, bytes);
         match folder.location.to_ascii_lowercase().starts_with("s3://") {
             true => write.await,
-            false => (self.note_delay(Subject::OverdueWrite(group), threshold, write)).await,
+            false => self.note_delay(Subject::OverdueWrite(group), threshold, write).await,
         }
     }
 
@@ -220,7 +220,7 @@ impl Service {
             alarms.splice(..0, outage);
             if alarms != raised {
                 raised.clone_from(&alarms);
-                (self.setup.shards).command(ShardId(0), Command::ArchiveAlarms(alarms));
+                self.setup.shards.command(ShardId(0), Command::ArchiveAlarms(alarms));
             }
         }
     }

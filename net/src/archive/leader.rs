@@ -53,7 +53,7 @@ impl Leader {
         if self.tier.permit.end < u64::MAX && folder.has(folder.description(group)).await? {
             return Ok(());
         }
-        (self.service).write(&folder, group, folder.description(group), json).await
+        self.service.write(&folder, group, folder.description(group), json).await
     }
 }
 
@@ -79,7 +79,7 @@ impl Host for Leader {
     }
 
     async fn fill(&self, builder: &mut Builder, end: u64) -> Result<bool, String> {
-        let filled = (self.client).fill_object(self.tier.group, builder, end, Isolation::Archiver);
+        let filled = self.client.fill_object(self.tier.group, builder, end, Isolation::Archiver);
         match filled.await {
             Ok(()) => Ok(true),
             Err(FetchError::Trimmed { .. } | FetchError::UnknownLog) => Ok(false),
@@ -94,7 +94,7 @@ impl Host for Leader {
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
         let (folder, size) = (self.folder().await?, bytes.len() as u64);
         let path = folder.object(self.tier.group, name);
-        (self.service).write(&folder, self.tier.group, path, bytes).await?;
+        self.service.write(&folder, self.tier.group, path, bytes).await?;
         self.service.count(|it| it.uploaded_bytes += size);
         // A directory may have been unmounted, mounted or replaced meanwhile.
         self.service.check_claim().await
@@ -102,7 +102,7 @@ impl Host for Leader {
 
     async fn confirm(&self, object: &Link, has_read: bool) -> Result<bool, String> {
         let folder = self.folder().await?;
-        (self.service.confirm(&folder, &self.tier, object, has_read)).await
+        self.service.confirm(&folder, &self.tier, object, has_read).await
     }
 
     async fn list(&self) -> Result<BTreeMap<String, u64>, String> {
@@ -122,6 +122,6 @@ impl Host for Leader {
 
     fn offer(&self, offer: Offer) {
         let command = Command::Offer(self.tier.group, Box::new(offer));
-        (self.service.setup.shards).command(self.tier.log.shard, command);
+        self.service.setup.shards.command(self.tier.log.shard, command);
     }
 }

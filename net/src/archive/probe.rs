@@ -90,7 +90,7 @@ impl Folder {
         }
         let put = |it: &NodeId| in_time(location, self.store.put(self.probe(*it), vec![0]));
         let puts = stream::iter(nodes).map(put);
-        (puts.buffer_unordered(PARALLEL_COUNT_MAX).try_collect()).await
+        puts.buffer_unordered(PARALLEL_COUNT_MAX).try_collect().await
     }
 
     /// Whether the node has probed this very store, and not a copy under the same name.

@@ -57,7 +57,9 @@ impl Cached<'_> {
             service.note(Subject::Read, result.as_ref().err().cloned());
             for ((_, size), done) in parts.into_iter().zip(senders) {
                 // A copy, so that each entry frees its own memory.
-                let part = (result.as_mut().ok())
+                let part = result
+                    .as_mut()
+                    .ok()
                     .map(|it| it.split_to(it.len().min(size as usize)).to_vec().into());
                 done.send_replace(Some((Instant::now(), part)));
             }
@@ -142,7 +144,7 @@ impl Service {
             let service = Rc::clone(self);
             spawn_local(async move {
                 let result = service.read(&read).await;
-                (service.setup.shards).command(shard, Command::ColdRead(Box::new(read), result));
+                service.setup.shards.command(shard, Command::ColdRead(Box::new(read), result));
             });
         }
     }

@@ -149,7 +149,10 @@ impl Client {
         self.shared().command(Command::Refresh { revision });
         let reached = async { drop(known.wait_for(|it| *it >= revision).await) };
         let calls = &self.shared().calls;
-        (calls.progress.watch_shared(calls.timeout, reached).await)
+        calls
+            .progress
+            .watch_shared(calls.timeout, reached)
+            .await
             .map_err(|_| CatalogError::Unreachable("timed out".into()))
     }
 
@@ -227,7 +230,7 @@ impl Client {
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
         self.check_level(change).await?;
         let request = Request::Plan(Some(change.clone().with_settings(<_>::default())));
-        let is_slow = (change.parts().iter()).any(|it| matches!(it, Change::SetArchive(..)));
+        let is_slow = change.parts().iter().any(|it| matches!(it, Change::SetArchive(..)));
         let time = if is_slow { CHANGE_TIME } else { QUERY_TIME };
         let mut plan: Plan = self.shared().calls.call(request, time).await?;
         if let Change::DeleteLogs(names) = change {

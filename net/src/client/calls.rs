@@ -310,7 +310,7 @@ impl Calls {
     pub(super) async fn call_local<T: Reply>(&self, address: &str, request: Local) -> Option<T> {
         let channel = self.channel(address, false, self.timeout).await.ok()?;
         let request = Request::Local(request);
-        let call = (channel.progress).watch_shared(self.timeout, channel.call(&request));
+        let call = channel.progress.watch_shared(self.timeout, channel.call(&request));
         call.await.ok()?.ok()?.ok()
     }
 
@@ -340,7 +340,7 @@ impl Calls {
             _ => return Err(CatalogError::Unreachable(address.into())),
         };
         let request = Request::Local(Local::Listener(request));
-        let call = (channel.progress).watch_shared(self.timeout + wait, channel.call(&request));
+        let call = channel.progress.watch_shared(self.timeout + wait, channel.call(&request));
         match call.await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(CallError::Refused(refusal)))) => Err(refusal.into()),
@@ -433,7 +433,9 @@ impl Calls {
             open.push(channel.clone());
             Ok(channel)
         });
-        (progress.watch(silence_max, opened).await?)
+        progress
+            .watch(silence_max, opened)
+            .await?
             .unwrap_or_else(|| Err(io::Error::other(CatalogError::Closed)))
     }
 

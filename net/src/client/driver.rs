@@ -161,7 +161,7 @@ impl Driver {
                     continue;
                 }
                 Command::Abandon { group, below } => {
-                    (self.core).abandon_appends(clock::now(), group, below, &mut self.effects);
+                    self.core.abandon_appends(clock::now(), group, below, &mut self.effects);
                     continue;
                 }
                 // Readers that take turns would otherwise keep the task alive.
@@ -253,7 +253,7 @@ impl Driver {
             };
             let (token, records) = (self.token(), batch.take_records());
             let (times, effects) = ((token, batch.since, batch.until), &mut self.effects);
-            (self.core).submit(now, group, times, records, batch.options, effects);
+            self.core.submit(now, group, times, records, batch.options, effects);
             self.waiters.insert(token, Waiter::Batch(Arc::clone(&queue), batch));
             self.polling.batch_count += 1;
             self.polling.submitted_at = now;

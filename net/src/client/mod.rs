@@ -247,7 +247,7 @@ impl Client {
         let (mut all, cluster) = (self.shared().settings().clone(), self.shared().cluster());
         for settings in all.values_mut() {
             let mut is_listed = cluster.logs.iter().map(|it| main_name(&it.name).is_none());
-            (settings.log_shards).retain(|_| is_listed.next().unwrap_or(true));
+            settings.log_shards.retain(|_| is_listed.next().unwrap_or(true));
         }
         all
     }

@@ -65,7 +65,7 @@ impl Progress {
     pub(super) fn note_read(&self, now: Nanos, ends_reply: bool) {
         let began_at = Some(self.0.began_at.load(Relaxed)).filter(|it| *it > 0);
         let began_at = began_at.map_or(now, Nanos);
-        (self.0.began_at).store(if ends_reply { 0 } else { began_at.0 }, Relaxed);
+        self.0.began_at.store(if ends_reply { 0 } else { began_at.0 }, Relaxed);
         self.store(now, now.since(began_at) >= SLOW_AFTER);
     }
 
@@ -109,7 +109,7 @@ async fn watch<F: Future + Unpin>(
             return Ok(output);
         }
         let silence = Duration::from_nanos(clock::now().since(last_at()).0);
-        left = (silence_max.checked_sub(silence)).ok_or(io::ErrorKind::TimedOut)?;
+        left = silence_max.checked_sub(silence).ok_or(io::ErrorKind::TimedOut)?;
     }
 }
 
@@ -143,7 +143,7 @@ impl Client {
     pub(super) fn note_round_trips<'a>(&self, statuses: impl Iterator<Item = &'a Status>) {
         let peers = statuses.flat_map(|it| &it.peers);
         let longest = peers.filter(|it| it.connected == 1).map(|it| it.rtt_ns);
-        (self.shared().round_trip_ns).store(longest.max().unwrap_or(0), Relaxed);
+        self.shared().round_trip_ns.store(longest.max().unwrap_or(0), Relaxed);
     }
 
     /// Lengthens a wait that suits a local network by the nodes' distance, as of the last [`status`](Self::status).
@@ -161,7 +161,7 @@ impl Client {
         wait: Duration,
         work: F,
     ) -> impl Future<Output = io::Result<F::Output>> {
-        (self.shared().calls.progress).watch(self.with_distance(wait), work)
+        self.shared().calls.progress.watch(self.with_distance(wait), work)
     }
 
     /// The same for a client that serves many callers, where only a slow transfer counts as progress.

@@ -447,7 +447,7 @@ impl Shared {
         {
             self.room.take(&queue.cost, first.remove().0);
         }
-        (queue.has_waiting).store(!batches.waiting.is_empty(), Ordering::Relaxed);
+        queue.has_waiting.store(!batches.waiting.is_empty(), Ordering::Relaxed);
     }
 
     /// The queue for an append.
@@ -482,7 +482,7 @@ impl Shared {
 
     pub(super) async fn flush(&self, name: &str) -> Result<(), AppendError> {
         let unknown = AppendError::NotCommitted(NotCommittedReason::UnknownLog);
-        let queue = &(self.log(name)).ok_or_else(|| self.take_missed(name).unwrap_or(unknown))?;
+        let queue = &self.log(name).ok_or_else(|| self.take_missed(name).unwrap_or(unknown))?;
         let last = lock(&queue.batches).last_number;
         loop {
             let settled = {

@@ -46,7 +46,7 @@ pub(crate) fn lost_node_files(dir: &Path) -> io::Result<Vec<&'static str>> {
     for name in identities.into_iter().chain(CATALOG_FILES) {
         read_uncached(&dir.join(name))?;
     }
-    let lacks_identity = (identities.iter()).all(|name| Identity::read_file(dir, name).is_err());
+    let lacks_identity = identities.iter().all(|name| Identity::read_file(dir, name).is_err());
     let lacks_catalog = damaged_catalog_files(dir).count() == CATALOG_FILES.len();
     let lost = [lacks_identity.then_some(IDENTITY_FILE), lacks_catalog.then_some(CATALOG_FILES[0])];
     Ok(lost.into_iter().flatten().collect())

@@ -59,7 +59,7 @@ impl Restored {
         let mut nodes = Vec::from_iter(nodes);
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let summary = format!("restore {}", source.description);
-        let catalog = (source.catalog).restored(
+        let catalog = source.catalog.restored(
             &nodes,
             shard_count,
             source.spread,

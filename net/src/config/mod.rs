@@ -394,7 +394,7 @@ pub fn check_init(dir: &Path, layout: Option<&Layout>) -> Result<(), ConfigError
         create_empty(dir)?;
     }
     let path = dir.to_owned();
-    (writable_base(dir).map(drop)).map_err(|error| ConfigError::Io { path, error })
+    writable_base(dir).map(drop).map_err(|error| ConfigError::Io { path, error })
 }
 
 /// The directory, or its nearest parent that exists. It fails unless this user may create files there.

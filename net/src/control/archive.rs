@@ -159,7 +159,8 @@ impl Control {
                     );
                 }
                 Err(error) => {
-                    (self.setup.notices)
+                    self.setup
+                        .notices
                         .report(format!("cannot start the thread of tiered storage: {error}"));
                     sleep(10 * TIMEOUT).await;
                 }

@@ -20,7 +20,7 @@ impl Control {
         change: &Change,
         is_plan: bool,
     ) -> Result<(), CallError> {
-        let is_set = (change.parts().iter()).any(|it| matches!(it, Change::SetArchive(..)));
+        let is_set = change.parts().iter().any(|it| matches!(it, Change::SetArchive(..)));
         for part in change.parts() {
             let old = self.catalog().topology().archive.clone();
             match (part, old) {

@@ -185,7 +185,7 @@ impl Cleaners {
             sleep(PAUSE_MIN.max(PAUSE_PER_LOG * turns.len() as u32)).await;
             let led = self.shared.leaderships.groups();
             turns.retain(|group, _| led.contains(group));
-            (lock(&self.shared.cleaning.progress).failing).retain(|it| turns.contains_key(it));
+            lock(&self.shared.cleaning.progress).failing.retain(|it| turns.contains_key(it));
             for group in led
                 .into_iter()
                 .take_while(|_| !self.shared.cleaning.is_paused.load(Ordering::Relaxed))
@@ -247,7 +247,7 @@ impl Cleaners {
         let announced = self.security.freshness().state().access_revision;
         let settings = lock(&self.shared.cleaning.settings).with_announced(announced);
         let topology = self.shared.published.borrow();
-        (topology.logs.get(&group).cloned()).filter(|_| settings.may_delete(topology.revision))
+        topology.logs.get(&group).cloned().filter(|_| settings.may_delete(topology.revision))
     }
 
     /// Ends once this node does not lead the log, or the log may have another policy.
@@ -294,12 +294,12 @@ impl Node<'_> {
     /// The free bytes that a majority of the voters has. One that does not answer sets no limit.
     async fn ask_voters(&self) -> u64 {
         let ask = async |node: &NodeId| {
-            let disk = (self.links.wait(ROOM_WAIT_MAX, self.client.node_disk(*node))).await;
+            let disk = self.links.wait(ROOM_WAIT_MAX, self.client.node_disk(*node)).await;
             disk.ok().flatten().map_or(u64::MAX, |it| it.available)
         };
         let mut rooms = join_all(self.voters.iter().map(ask)).await;
         rooms.sort_unstable();
-        (rooms.iter().rev().nth(rooms.len() / 2)).map_or(u64::MAX, |it| *it)
+        rooms.iter().rev().nth(rooms.len() / 2).map_or(u64::MAX, |it| *it)
     }
 }
 
@@ -310,7 +310,7 @@ impl Host for Node<'_> {
     }
 
     async fn room(&self) -> u64 {
-        let recent = (self.quorum_room.get()).filter(|(_, at)| at.elapsed() < ROOM_AGE_MAX);
+        let recent = self.quorum_room.get().filter(|(_, at)| at.elapsed() < ROOM_AGE_MAX);
         let (of_quorum, at) = match recent {
             Some(known) => known,
             None => (self.ask_voters().await, Instant::now()),

@@ -76,7 +76,7 @@ impl Control {
         for (&node, answer) in &*answers {
             let is_lost = answer.vitals.is_none() && reports.contains(&Obstacle::BrokenLink(node));
             health.suspect.extend(is_lost.then_some(node));
-            (health.disks).extend(answer.vitals.and_then(|it| Some((node, it.0?))));
+            health.disks.extend(answer.vitals.and_then(|it| Some((node, it.0?))));
             health.obstacles.insert(node, answer.obstacles.clone());
         }
         health
@@ -93,7 +93,7 @@ impl Control {
         if asked_at.is_none_or(|it| it.elapsed() > age_max) {
             let members = |node: &NodeId| nodes.binary_search(node).is_ok();
             lock(answers).retain(|node, _| members(node));
-            (lock(answers).values_mut()).for_each(|it| it.cleared_at = None);
+            lock(answers).values_mut().for_each(|it| it.cleared_at = None);
             let is_silent =
                 |it: &NodeId| lock(answers).get(it).is_some_and(|it| it.vitals.is_none());
             let (silent, expected) = nodes.into_iter().partition(is_silent);
@@ -137,10 +137,10 @@ impl Control {
         let obstacles = [
             is_disk_full.then_some(Obstacle::DiskFull),
             is_journal_full.then_some(Obstacle::JournalFull),
-            (self.publish_error.borrow().clone()).map(Obstacle::NotApplying),
+            self.publish_error.borrow().clone().map(Obstacle::NotApplying),
         ];
         // Release 0.1.4 knows only those.
-        let shards = (shards.into_iter()).filter(|_| caller.greeting.version >= VERSION_6);
+        let shards = shards.into_iter().filter(|_| caller.greeting.version >= VERSION_6);
         let others = shards.flat_map(|it| it.state.obstacles);
         obstacles.into_iter().flatten().chain(others).collect()
     }

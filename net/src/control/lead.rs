@@ -137,13 +137,13 @@ impl Control {
             let states = self.gossip_states();
             let is_calm = lock(&self.shared.healing).is_empty()
                 && self.catalog().is_settled()
-                && (self.all_nodes().iter()).all(|it| states.get(it) == Some(&MemberState::Alive));
+                && self.all_nodes().iter().all(|it| states.get(it) == Some(&MemberState::Alive));
             if self.is_healing() && (!is_calm || Instant::now() >= next_survey) {
                 health = self.recent_health().await;
                 health.down = std::mem::take(&mut health.suspect);
                 // Gossip does not know a node that died before the others started.
                 let is_unseen = |it: &_| !states.contains_key(it) && !health.disks.contains_key(it);
-                (health.down).extend(self.all_nodes().into_iter().filter(is_unseen));
+                health.down.extend(self.all_nodes().into_iter().filter(is_unseen));
                 health.gossiping = self.gossiping();
                 health.uncopyable = self.uncopyable().await;
                 next_survey = Instant::now() + SURVEY_INTERVAL;

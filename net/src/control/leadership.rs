@@ -68,16 +68,16 @@ impl Leaderships {
 
     pub(crate) fn includes(&self, log: &str) -> bool {
         let sender = lock(&self.0);
-        (sender.as_ref()).is_some_and(|led| led.borrow().values().any(|(name, _)| name == log))
+        sender.as_ref().is_some_and(|led| led.borrow().values().any(|(name, _)| name == log))
     }
 
     pub(super) fn leads(&self, group: GroupId) -> bool {
-        (lock(&self.0).as_ref()).is_some_and(|led| led.borrow().contains_key(&group))
+        lock(&self.0).as_ref().is_some_and(|led| led.borrow().contains_key(&group))
     }
 
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
         let sender = lock(&self.0);
-        (sender.as_ref()).map_or_else(BTreeSet::new, |led| led.borrow().keys().copied().collect())
+        sender.as_ref().map_or_else(BTreeSet::new, |led| led.borrow().keys().copied().collect())
     }
 
     pub(crate) fn watch(&self) -> LeadershipWatch {

@@ -286,7 +286,9 @@ impl Control {
                 ShardEvent::ColdRead(shard, read) => {
                     match self.cold_reads.get() {
                         Some(reads) => _ = reads.send((shard, *read)),
-                        None => (self.setup.shards)
+                        None => self
+                            .setup
+                            .shards
                             .command(shard, Command::ColdRead(read, ColdResult::Unavailable)),
                     }
                     continue;
@@ -389,7 +391,7 @@ impl Control {
         self.publish_access();
         self.stamps.borrow_mut().record(self.catalog().stamp(clock::now()));
         self.shared.cleaning.follow(&self.catalog());
-        (self.shared.last_backup).store(last_backup(&self.catalog()), Ordering::Relaxed);
+        self.shared.last_backup.store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();
         self.handovers.send_if_modified(|known| std::mem::replace(known, handovers) != handovers);
         self.changed.send_replace(());

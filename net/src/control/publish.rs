@@ -83,7 +83,7 @@ impl Control {
                 shards.set_topology(Arc::clone(&topology)).map_err(|it| it.to_string())?;
                 Ok(topology)
             };
-            (self.storing_since).update(|it| it.or(Some(Instant::now())));
+            self.storing_since.update(|it| it.or(Some(Instant::now())));
             let stored = match self.set_aside_for(era).await {
                 Ok(_pause) => self.on_disk(store).await,
                 Err(error) => Err(error),
@@ -127,7 +127,7 @@ impl Control {
     /// listener has the revision, so that the node does not delay every further change.
     pub(super) async fn await_applied(&self, revision: u64) -> Result<(), CallError> {
         let is_applied = || self.applied_revision() >= revision;
-        let is_overdue = (self.storing_since.get()).is_some_and(|it| it.elapsed() >= TIMEOUT);
+        let is_overdue = self.storing_since.get().is_some_and(|it| it.elapsed() >= TIMEOUT);
         if !is_overdue {
             return self.within(self.until(is_applied)).await;
         }

@@ -53,7 +53,7 @@ impl Control {
     pub(super) async fn measure_set_aside(&self) {
         loop {
             let path =
-                |shard| (self.setup.dir).join(shard_directory(ShardId(shard)).unwrap_or_default());
+                |shard| self.setup.dir.join(shard_directory(ShardId(shard)).unwrap_or_default());
             let shards = Vec::from_iter((0..self.published().shard_count).map(path));
             let started = Instant::now();
             if let Ok(size) = spawn_blocking(move || set_aside_size(&shards)).await {

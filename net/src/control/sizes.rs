@@ -46,6 +46,6 @@ impl Control {
 
     pub(super) async fn own_sizes(&self) -> Vec<LogSize> {
         let shards = self.setup.shards.observations().await;
-        (shards.into_iter().flat_map(|it| it.state.log_sizes)).collect()
+        shards.into_iter().flat_map(|it| it.state.log_sizes).collect()
     }
 }

@@ -200,7 +200,7 @@ impl Control {
                     let done = operation.bytes_done + copies.map(|it| it.size).sum::<u64>();
                     operation.bytes_done = operation.bytes_total.min(done);
                 }
-                _ => (operation.waiting_for).push(catalog.topology().name_of(node).to_owned()),
+                _ => operation.waiting_for.push(catalog.topology().name_of(node).to_owned()),
             }
         }
         // Moves that began meanwhile may involve nodes that were not asked.
@@ -216,7 +216,7 @@ impl Control {
         let observe = |node, answer: io::Result<(_, Vec<ReplicaSummary>)>| {
             health.observe_faults(node, &answer.unwrap_or_default().1);
         };
-        (self.wait_briefly(self.ask_each(nodes, Local::Replicas, observe))).await;
+        self.wait_briefly(self.ask_each(nodes, Local::Replicas, observe)).await;
         health.uncopyable
     }
 
@@ -252,7 +252,7 @@ impl Control {
         for (node, answer) in self.ask_all::<Vitals>(self.all_nodes(), Local::Vitals).await {
             match answer {
                 Ok((_, (_, expiries))) => {
-                    (health.certificates).extend(expiries.and_then(|it| Some((node, it.own.id?))))
+                    health.certificates.extend(expiries.and_then(|it| Some((node, it.own.id?))))
                 }
                 Err(_) => health.down.extend([node]),
             }

@@ -62,7 +62,7 @@ fn check(
     node: Option<NodeCheck>,
 ) -> Option<FileReport> {
     let is_verified = check.occasion == Occasion::AfterScrub;
-    let found = (shared.repair(&mut directory.shared(), &check.covered, is_verified)).ok()?;
+    let found = shared.repair(&mut directory.shared(), &check.covered, is_verified).ok()?;
     let lists = found.lists.into_iter();
     let mut damaged = Vec::from_iter(lists.map(|(name, is_valid)| (shared_path(name), is_valid)));
     if check.occasion != Occasion::Start {

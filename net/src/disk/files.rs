@@ -615,7 +615,8 @@ fn start_remover(
     waker: Waker,
 ) -> std::io::Result<Worker<Removal, Removed>> {
     Worker::start("removal", 1, waker, move |(group, below): Removal| {
-        let removed = (shared.release(&directory.shared(), group, below))
+        let removed = shared
+            .release(&directory.shared(), group, below)
             .and_then(|()| directory.remove_segments(group, below));
         if removed.is_ok() && below == u32::MAX {
             shared.forget(group);

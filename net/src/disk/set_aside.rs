@@ -128,7 +128,7 @@ impl Owners {
 }
 
 fn shared_files(directory: &Path) -> Result<BTreeSet<u64>, DiskError> {
-    (SharedReader(directory.to_owned()).shared_files()).map(BTreeSet::from_iter)
+    SharedReader(directory.to_owned()).shared_files().map(BTreeSet::from_iter)
 }
 
 /// The bytes that deleting the entries of these shards would free.
@@ -179,7 +179,7 @@ impl Entry<'_> {
 
     fn create(&mut self, name: &Path) -> io::Result<File> {
         let mut options = File::options();
-        let file = (options.write(true).create_new(true).mode(0o600)).open(self.place(name)?)?;
+        let file = options.write(true).create_new(true).mode(0o600).open(self.place(name)?)?;
         self.shard.owner.assign(&file)?;
         Ok(file)
     }
@@ -223,7 +223,8 @@ impl Entry<'_> {
         let root = self.shard.path();
         let names_in = |directory: &Path| -> io::Result<Vec<PathBuf>> {
             let entries = fs::read_dir(root.join(directory))?;
-            let mut names = (entries.map(|it| Ok(directory.join(it?.file_name()))))
+            let mut names = entries
+                .map(|it| Ok(directory.join(it?.file_name())))
                 .collect::<io::Result<Vec<_>>>()?;
             names.retain(|it| {
                 let is_temporary = it.extension().is_some_and(|it| it == "new" || it == "next");
@@ -233,7 +234,7 @@ impl Entry<'_> {
             Ok(names)
         };
         let (files, others): (Vec<_>, Vec<_>) =
-            (names_in(shard)?.into_iter()).partition(|it| root.join(it).is_file());
+            names_in(shard)?.into_iter().partition(|it| root.join(it).is_file());
         for file in files {
             self.copy(&root.join(&file), &file)?;
         }
@@ -259,14 +260,14 @@ impl Entry<'_> {
         segment: Segment,
         files: &BTreeSet<u64>,
     ) -> io::Result<()> {
-        let files = (files.iter()).flat_map(|it| [Name::Shared(*it), Name::Table(*it)]);
+        let files = files.iter().flat_map(|it| [Name::Shared(*it), Name::Table(*it)]);
         for name in files.map(shared_path) {
             let from = [source, shared][usize::from(shared.join(&name).exists())];
             self.link(&from.join(&name), name.as_ref())?;
         }
         let own = shared_path(Name::Segment(segment));
         let names = [shared_path(Name::Map(segment)), own.clone() + LINK_SUFFIX, own];
-        (names.iter()).try_for_each(|it| self.link(&source.join(it), it.as_ref()))
+        names.iter().try_for_each(|it| self.link(&source.join(it), it.as_ref()))
     }
 }
 
@@ -336,7 +337,7 @@ impl Directory {
             [format!(".lost{it}"), it.into()].map(|it| relative_path(group, number, &it))
         });
         self.set_aside(&segment_label((group, number)), |entry| {
-            (names.iter()).try_for_each(|[old, new]| entry.link(&self.path.join(old), new.as_ref()))
+            names.iter().try_for_each(|[old, new]| entry.link(&self.path.join(old), new.as_ref()))
         })?;
         names.iter().try_for_each(|[old, _]| self.unlink(old))
     }

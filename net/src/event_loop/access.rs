@@ -44,7 +44,7 @@ impl EventLoop {
     ) -> Option<Outgoing> {
         let (remote, guard) = self.connections.remote(id)?;
         if let Err(frame) = guard.check_reply(remote) {
-            (self.effects.list).extend([conn::reply(id, frame), Effect::Close(id)]);
+            self.effects.list.extend([conn::reply(id, frame), Effect::Close(id)]);
             return None;
         }
         if !matches!(remote.credential, Credential::Accepted(Principal::User(_)))

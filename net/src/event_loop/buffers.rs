@@ -77,7 +77,7 @@ impl Buffers {
         let part = |it: isize| it / self.shard_count.cast_signed();
         let limit =
             headroom.map_or(usize::MAX, |it| (size as usize).saturating_add_signed(part(it)));
-        (limit.min(self.cache_size / self.shard_count)).max(Shape::STANDARD.read_cache_size_min())
+        limit.min(self.cache_size / self.shard_count).max(Shape::STANDARD.read_cache_size_min())
     }
 }
 

@@ -68,7 +68,7 @@ impl EventLoop {
         let count = [BUSY_ROUND_COUNT, ROUND_COUNT][usize::from(self.writes_in_flight == 0)];
         for (at, request) in joint.requests().take(count).enumerate() {
             let memory = self.shard.read_memory(request.1);
-            (self.ring).read_into(Job::JointRead(at).token(), file, request, memory);
+            self.ring.read_into(Job::JointRead(at).token(), file, request, memory);
             round.push(None);
         }
     }

@@ -62,8 +62,8 @@ impl EventLoop {
         if let Some((file, position, size)) = progress.request(part) {
             let id = LoadId(load.0 * PART_COUNT_MAX as u64 + part as u64);
             let memory =
-                (progress.overlay.is_for_fetch).then(|| self.shard.read_memory(size)).flatten();
-            (self.ring).read_into(Job::Load(id).token(), file, (position, size), memory);
+                progress.overlay.is_for_fetch.then(|| self.shard.read_memory(size)).flatten();
+            self.ring.read_into(Job::Load(id).token(), file, (position, size), memory);
         }
     }
 

@@ -30,7 +30,7 @@ impl EventLoop {
         let (group, number) = segment;
         // Release 0.1.0 cannot read packs.
         let log_count = self.shard.query().upgraded_log_count();
-        let is_packed = (self.files.packer).wants(segment, position, buffer.len(), log_count);
+        let is_packed = self.files.packer.wants(segment, position, buffer.len(), log_count);
         let is_free = self.files.shared.files.is_free(segment, position);
         if is_packed || !is_free {
             let write = PackWrite { write, segment, position, buffer };
@@ -65,7 +65,7 @@ impl EventLoop {
     pub(super) fn share(&mut self, now: Nanos, share: Share) {
         let packer = &self.files.packer;
         // A packed write whose checkpoint was lost would hide the span. The shard copies instead.
-        match (share.spans.iter()).any(|it| packer.has_from(it.segment, it.range().start)) {
+        match share.spans.iter().any(|it| packer.has_from(it.segment, it.range().start)) {
             true => self.decline_share(now, share.write),
             false => self.files.sharer.share(share),
         }

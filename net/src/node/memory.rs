@@ -50,7 +50,7 @@ pub(super) struct Shares {
 impl Settings {
     /// Warns of a setting that the kernel would not let the node reach.
     pub(super) fn warning(&self) -> Option<String> {
-        let parts = (self.read_cache.unwrap_or(0)).saturating_add(self.clients.unwrap_or(0));
+        let parts = self.read_cache.unwrap_or(0).saturating_add(self.clients.unwrap_or(0));
         let (asked, limit) = (self.total.unwrap_or(parts) / MIB, self.available? / MIB);
         (asked > limit).then(|| format!("the memory settings allow {asked}MiB, but the cgroup or machine has only {limit}MiB, so the kernel may kill the node; fix: lower or remove --memory, --read-cache and --client-memory"))
     }
@@ -84,7 +84,7 @@ impl Settings {
         let arena_cost = shard_count * ARENA_COST;
         let parts = [
             (ARENA_COUNT_MAX * arena_cost, ARENA_COUNT_FULL * arena_cost),
-            (self.clients).map_or((CLIENT_MEMORY_MIN, CLIENT_MEMORY_DEFAULT), |it| (it, it)),
+            self.clients.map_or((CLIENT_MEMORY_MIN, CLIENT_MEMORY_DEFAULT), |it| (it, it)),
             self.listener,
         ];
         let fixed = read_min.saturating_add(NODE_SIZE + shard_count * SHARD_SIZE);

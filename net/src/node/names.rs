@@ -28,7 +28,7 @@ impl<'a> Names<'a> {
         if self.catalog.topology().revision == 0 {
             return Err(error);
         }
-        (self.warnings).push(format!("{setting} is ignored: {error}"));
+        self.warnings.push(format!("{setting} is ignored: {error}"));
         Ok(())
     }
 

@@ -59,7 +59,7 @@ impl NodeObservation {
     pub fn log_sizes(&self) -> impl Iterator<Item = (&str, u64)> {
         self.shards.iter().flat_map(|shard| {
             let (sizes, logs) = (&shard.state.log_sizes, &shard.state.topology.logs);
-            (sizes.iter()).filter_map(|it| Some((&*logs.get(&it.group)?.name, it.bytes)))
+            sizes.iter().filter_map(|it| Some((&*logs.get(&it.group)?.name, it.bytes)))
         })
     }
 }

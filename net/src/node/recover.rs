@@ -132,6 +132,6 @@ impl PlannedRecovery {
 /// The catalog that `recover` has set aside, unless the node has started since. Each start changes the pins.
 fn catalog_before_recovery(dir: &Path) -> Option<Catalog> {
     let pins = |dir: &Path| std::fs::read(dir.join(PINS_FILE)).ok();
-    let entry = (set_aside_nodes(dir).into_iter()).rfind(|it| pins(it) == pins(dir))?;
+    let entry = set_aside_nodes(dir).into_iter().rfind(|it| pins(it) == pins(dir))?;
     Founding::read(&entry).ok()?.catalog(&entry).ok()
 }

@@ -204,7 +204,7 @@ impl Segments {
     fn write(&mut self, parts: Vec<SegmentPart>) -> Result<(), DiskError> {
         for part in parts {
             self.activate(Some(part.segment))?;
-            (self.directory).mend_segment(self.group, part.segment, part.position, &part.bytes)?;
+            self.directory.mend_segment(self.group, part.segment, part.position, &part.bytes)?;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeBuilder {
     fn shard_setup(&self) -> shard::Setup {
-        (self.timing).setup(self.balances_leaders, self.layout.is_some())
+        self.timing.setup(self.balances_leaders, self.layout.is_some())
     }
 
     /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the
@@ -77,7 +77,7 @@ impl NodeBuilder {
         let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
         let (notices, notices_received) = Notices::new();
-        (restored.into_iter().chain(warnings)).for_each(|text| notices.report(text));
+        restored.into_iter().chain(warnings).for_each(|text| notices.report(text));
         if let Some(cause) = probe.fallback_cause() {
             notices.report(format!("using epoll, because {cause}"));
         }

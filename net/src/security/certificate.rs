@@ -61,7 +61,7 @@ fn text(it: &AttributeTypeAndValue<'_>) -> Option<String> {
 /// Whether a user's name has the form of a whole subject, or of a token's user.
 fn is_derived(name: &str) -> bool {
     let is_keyword = |it: &str| {
-        (it.bytes()).all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'.')
+        it.bytes().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'.')
     };
     name.starts_with(TOKEN_USER_PREFIX) || name.split_once('=').is_some_and(|it| is_keyword(it.0))
 }
@@ -85,7 +85,7 @@ pub(super) fn authority(der: &[u8]) -> Result<u128, String> {
 
 fn key_hash(certificate: &X509Certificate<'_>) -> u128 {
     let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
-    let hash = (suite.common.hash_provider).hash(certificate.public_key().raw);
+    let hash = suite.common.hash_provider.hash(certificate.public_key().raw);
     u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"))
 }
 

@@ -30,9 +30,9 @@ impl Security {
     pub fn holder(&self, chain: &[CertificateDer<'_>]) -> Option<(Principal, Certificate)> {
         let (principal, mut certificate) = certificate::holder(chain.first()?).ok()?;
         // The handshake may have begun before a CA was removed. Expiry has a rule of its own.
-        let time = (clock::agreed_date().0).min(certificate.expires_at.cast_unsigned());
+        let time = clock::agreed_date().0.min(certificate.expires_at.cast_unsigned());
         let time = UnixTime::since_unix_epoch(Duration::from_secs(time));
-        let authority = (self.0.tls.as_ref()).and_then(|tls| tls.authority(chain, time));
+        let authority = self.0.tls.as_ref().and_then(|tls| tls.authority(chain, time));
         certificate.authority = authority.unwrap_or(0);
         let (id, mut seen) = (certificate.id, lock(&self.0.certificates.seen));
         if seen.len() == SEEN_COUNT_MAX {
@@ -73,9 +73,9 @@ impl Security {
         if let Some(tls) = &self.0.tls
             && tls.set_revoked(policy.revoked_certificates())
         {
-            (self.0.certificates.generation).fetch_add(1, Ordering::Release);
+            self.0.certificates.generation.fetch_add(1, Ordering::Release);
             if let Some(own) = tls.expiries().own.id.filter(|it| policy.is_revoked(*it)) {
-                (self.0.notices).report(format!("warning: this node's {}", own.refusal()));
+                self.0.notices.report(format!("warning: this node's {}", own.refusal()));
             }
         }
     }

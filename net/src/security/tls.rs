@@ -163,7 +163,7 @@ impl Tls {
         check_principal(&self.0.paths[1], &new.principal, &old.principal)?;
         let is_removal = old.authorities.iter().any(|(hash, _)| !new.trusts(*hash));
         *lock(&self.0.loaded) = Arc::new(new);
-        (self.0.removal_count).fetch_add(is_removal.into(), Ordering::Release);
+        self.0.removal_count.fetch_add(is_removal.into(), Ordering::Release);
         Ok(true)
     }
 

@@ -171,7 +171,7 @@ impl Plan {
         }
         let shard = shard?;
         let groups = topology.logs.keys().copied();
-        (files.shared.files).expect(groups.filter(|it| shard.query().has_replica(*it)));
+        files.shared.files.expect(groups.filter(|it| shard.query().has_replica(*it)));
         files.remove_deleted_logs(&topology)?;
         // The ring's probe reports whether the kernel accepts the registration.
         let _ = ring.register(shard.memory());

@@ -218,7 +218,7 @@ impl Shards {
     /// Where the time of this node's appends has gone.
     pub(crate) async fn timings(&self) -> Timings {
         let mut sum = Timings::default();
-        (self.collect(Command::Timings).await.iter()).for_each(|it| sum.add(it));
+        self.collect(Command::Timings).await.iter().for_each(|it| sum.add(it));
         sum
     }
 

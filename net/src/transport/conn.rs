@@ -440,7 +440,7 @@ impl Connection {
     }
 
     fn queue_size_max(&self) -> usize {
-        (self.carrier.pipe()).map_or(CONNECTION_QUEUE_SIZE_MAX, |_| PIPE_QUEUE_SIZE_MAX)
+        self.carrier.pipe().map_or(CONNECTION_QUEUE_SIZE_MAX, |_| PIPE_QUEUE_SIZE_MAX)
     }
 
     pub(crate) fn into_handover(self) -> Handover {

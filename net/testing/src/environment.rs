@@ -33,5 +33,5 @@ pub fn tempdir() -> TempDir {
 /// A test's size, which `.ci/soak` raises through the environment.
 pub fn setting(name: &str, default: usize) -> usize {
     std::env::var(name)
-        .map_or(default, |text| (text.parse()).unwrap_or_else(|_| panic!("{name} is not a number")))
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }

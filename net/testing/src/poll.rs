@@ -39,7 +39,7 @@ pub(crate) fn await_health(builder: &ClientBuilder, mut status: Command) {
     wait_for_ok("the cluster is healthy", || {
         ask(builder, check_health)??;
         let output = status.output().unwrap();
-        (output.status.success().then_some(())).ok_or_else(|| format!("{output:?}"))
+        output.status.success().then_some(()).ok_or_else(|| format!("{output:?}"))
     });
 }
 

@@ -79,7 +79,7 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let (client, mut rng) = (connect(&runtime, &addresses), fastrand::Rng::with_seed(1));
     let held = runtime.block_on(client.campaign("held", "kept", HOUR));
-    (runtime.block_on(client.log("a").create_if_missing())).unwrap();
+    runtime.block_on(client.log("a").create_if_missing()).unwrap();
     let mut run = |count| {
         (0..count).for_each(|_| runtime.block_on(drop_calls(&client, &mut rng)));
         eventually("the claims and tasks have ended", || {
@@ -101,7 +101,7 @@ fn dropped_calls_leave_no_memory_task_request_or_lease() {
     });
     drop(held.unwrap());
     // This would wait for a fetch that was not cancelled.
-    (runtime.block_on(async { timeout(HANG_TIMEOUT, client.close()).await })).unwrap();
+    runtime.block_on(async { timeout(HANG_TIMEOUT, client.close()).await }).unwrap();
 }
 
 #[tokio::test]

@@ -284,7 +284,7 @@ async fn restore_log(
 fn leave_out(backup: &mut Backup, args: &RestoreArgs) -> Result<(), Failure> {
     let excluded = Excluded::new(args.exclude.clone(), |it| backup.has_log(it))?;
     for (name, is_deferred) in
-        (args.exclude.iter().map(|it| (it, false))).chain(args.defer.iter().map(|it| (it, true)))
+        args.exclude.iter().map(|it| (it, false)).chain(args.defer.iter().map(|it| (it, true)))
     {
         if is_deferred || name != KAFKA_GROUPS_LOG {
             let groups =
@@ -295,7 +295,7 @@ fn leave_out(backup: &mut Backup, args: &RestoreArgs) -> Result<(), Failure> {
     }
     let logs = backup.catalog.topology().logs.clone();
     backup.catalog.retain_logs(|it| !excluded.has(&logs[&it].name));
-    (backup.manifest.logs).retain(|it, _| backup.catalog.topology().logs.contains_key(it));
+    backup.manifest.logs.retain(|it, _| backup.catalog.topology().logs.contains_key(it));
     Ok(())
 }
 
@@ -316,7 +316,7 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
     }
     let spread = Spread {
         racks: args.racks.into_iter().collect(),
-        sizes: (manifest.logs.iter().map(|(group, it)| (*group, it.size()))).collect(),
+        sizes: manifest.logs.iter().map(|(group, it)| (*group, it.size())).collect(),
     };
     let source = Source {
         spread: &spread,
@@ -368,7 +368,7 @@ async fn restore(args: RestoreArgs, global: &Global) -> Result<Exit, Failure> {
         output::message(format!("next: restore each other node with --id {id}"));
     }
     output::message(format!("next: ringwood serve {dir}"));
-    if (backup.catalog.topology().logs.values()).any(|it| it.tiering.is_on()) {
+    if backup.catalog.topology().logs.values().any(|it| it.tiering.is_on()) {
         output::message(
             "next: ringwood cluster set --archive LOCATION; until then, tiered logs stay on the disks",
         );
@@ -392,7 +392,7 @@ fn parse_rack(text: &str) -> Result<(String, String), String> {
 fn check_names(backup: &Backup, layout: &Layout) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     for name in layout.voters.iter().map(|it| &it.name) {
-        if !(backup.catalog.policy()).allows(&Principal::Node(name.clone()), Need::Node) {
+        if !backup.catalog.policy().allows(&Principal::Node(name.clone()), Need::Node) {
             let cause = format!(
                 "node {name} was removed, and a node of that name ends the revocation of its certificates"
             );

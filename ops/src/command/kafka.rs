@@ -99,7 +99,7 @@ fn parse_transaction_timeout(text: &str) -> Result<Duration, String> {
 
 fn parse_memory(text: &str) -> Result<usize, String> {
     let size = Some(parse_size(text)?).filter(|it| (1 << 20..=1 << 40).contains(it));
-    (size.map(|it| it as usize)).ok_or("expected 1MiB to 1TiB".into())
+    size.map(|it| it as usize).ok_or("expected 1MiB to 1TiB".into())
 }
 
 pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {

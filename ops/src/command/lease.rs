@@ -78,7 +78,7 @@ impl Held {
         let is_meant = |it: &LeaseInfo| {
             it.name == self.name
                 && self.token.is_none_or(|token| token == it.token)
-                && (self.holder.as_ref()).is_none_or(|holder| *holder == it.holder)
+                && self.holder.as_ref().is_none_or(|holder| *holder == it.holder)
         };
         let leases = client.leases().await.map_err(failure)?;
         leases.into_iter().find(is_meant).ok_or_else(|| {

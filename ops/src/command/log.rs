@@ -130,7 +130,7 @@ async fn trim(
             format!("would delete {deleted}\nwould keep {kept}\ndry run: nothing was changed\n");
         (Some(start), first, text)
     } else {
-        let start = (client.unless_silent(LOOKUP_TIMEOUT, client.start_offset(&log))).await;
+        let start = client.unless_silent(LOOKUP_TIMEOUT, client.start_offset(&log)).await;
         let start = start.ok().and_then(Result::ok);
         let first = client.trim(&log, before).await.map_err(fault)?;
         output::message(format!("deleted {}", deleted(start)));

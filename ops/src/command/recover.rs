@@ -60,7 +60,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let mut planned = PlannedRecovery::new(&args.dir, &args.keep).map_err(refusal::of_start)?;
     for log in &args.lift_limits {
-        (planned.lift_limits(log)).map_err(|refusal| Failure::new(Exit::Refused, refusal))?;
+        planned.lift_limits(log).map_err(|refusal| Failure::new(Exit::Refused, refusal))?;
     }
     let (ends, damage) = examine(&args.dir, &planned)?;
     let _ = output::print(&page(&planned, &ends))?;
@@ -117,7 +117,10 @@ fn examine(
     planned: &PlannedRecovery,
 ) -> Result<(BTreeMap<GroupId, u64>, Vec<Damage>), Failure> {
     let (mut ends, mut damage) = (BTreeMap::new(), Vec::new());
-    let replacing: BTreeSet<GroupId> = (planned.recovery.forced.iter())
+    let replacing: BTreeSet<GroupId> = planned
+        .recovery
+        .forced
+        .iter()
         .filter_map(|(group, _, node)| (*node == planned.identity.node_name).then_some(*group))
         .filter(|group| !replaced_nodes(planned, *group).is_empty())
         .collect();

@@ -57,7 +57,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if args.flags.dry_run {
         require(&client, Right::Admin, Resource::Cluster, "").await?;
         let nodes = connect::survey(&client).await.nodes;
-        let steps = (nodes.iter().filter(|it| it.reachable))
+        let steps = nodes
+            .iter()
+            .filter(|it| it.reachable)
             .map(|it| format!("read all data of {}, and repair its damage", it.name));
         return print_steps(global, &Vec::from_iter(steps));
     }

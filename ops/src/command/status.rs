@@ -180,7 +180,7 @@ fn page(Document { survey, capacity }: &Document) -> String {
             .map(|it| format!("operation {} ({}): {}\n", it.id, it.summary, progress(it))),
     );
     let scrubs = survey.nodes.iter().filter_map(scrub_line);
-    let notes: String = (node_lines(survey))
+    let notes: String = node_lines(survey)
         .chain(capacity.certificates_line())
         .chain(survey.nodes.iter().flat_map(backpressure_lines).take(ROW_COUNT_SHORT))
         .chain(scrubs.take(ROW_COUNT_SHORT))
@@ -281,7 +281,7 @@ fn scrub_line(node: &Node) -> Option<String> {
 
 fn backpressure_lines(node: &Node) -> impl Iterator<Item = String> {
     Cause::ALL.into_iter().filter_map(|cause| {
-        let it = (node.backpressure.get(cause.word())).filter(|it| it.recent_percent > 0)?;
+        let it = node.backpressure.get(cause.word()).filter(|it| it.recent_percent > 0)?;
         let why = match cause {
             Cause::OwnSegments => "its segment writes are behind",
             Cause::FollowerSegments => "its followers' segment writes are behind",

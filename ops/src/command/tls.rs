@@ -94,7 +94,7 @@ impl Flags {
 pub(super) fn warn_of_plaintext(node: &Node, kafka: &[Port]) {
     let security = node.security();
     let own = security.accepts_plaintext().then(|| node.address());
-    let kafka = (kafka.iter()).filter(|it| it.accepts(Method::Plaintext, &security));
+    let kafka = kafka.iter().filter(|it| it.accepts(Method::Plaintext, &security));
     let open = Vec::from_iter(own.into_iter().chain(kafka.map(|it| it.address)));
     let exposed = open.iter().find(|it| !it.ip().to_canonical().is_loopback());
     let cause = match exposed {

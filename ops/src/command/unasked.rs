@@ -47,7 +47,7 @@ pub(crate) async fn require(
     on: Resource,
     name: &str,
 ) -> Result<(), Failure> {
-    (client.denial(right, on, name).await).map_or(Ok(()), |it| Err(catalog_failure(it)))
+    client.denial(right, on, name).await.map_or(Ok(()), |it| Err(catalog_failure(it)))
 }
 
 /// Whether input arrives for a dry run to check. A script may give it none, and leave stdin open.

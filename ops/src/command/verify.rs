@@ -143,7 +143,7 @@ async fn repair_shard(
     let (mut repaired, failed) = (Vec::new(), |error| refusal::of_disk(&error));
     if !args.flags.dry_run {
         let shared = disk::SharedReader(directory.path.clone()).open();
-        (shared.and_then(|it| writer.finish_replacements(&it))).map_err(failed)?;
+        shared.and_then(|it| writer.finish_replacements(&it)).map_err(failed)?;
     }
     // Repeat, because a rebuilt segment can supply its neighbour's start or end.
     loop {

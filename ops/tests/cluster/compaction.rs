@@ -281,7 +281,7 @@ fn a_run_that_does_not_fit_takes_no_space_and_starts_once_it_fits() {
     write(fleet, &mut table, (0..).zip(values.iter().map(|it| Some(&**it))));
     eventually("segments are written", || segment_size(&fleet.dir("n1")) > 15 << 20);
     let filling = File::options().write(true).open(disks[0].fill()).unwrap();
-    (filling.set_len(filling.metadata().unwrap().len() - (24 << 20))).unwrap();
+    filling.set_len(filling.metadata().unwrap().len() - (24 << 20)).unwrap();
     let before = fleet.json("log describe c")["size_bytes"].clone();
     fleet.run(&format!("log alter c {EAGER} --yes"));
     await_log(fleet, "n1", "MiB of free disk space");

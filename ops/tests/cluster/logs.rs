@@ -24,7 +24,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
     fleet.fails(5, "log delete a c --yes", "no log c");
     assert_eq!(fleet.column("log list", "logs", "name"), ["first", "a", "b"]);
 
-    let deletes = |flags| (fleet.run(&format!("log alter b {flags} --dry-run"))).contains("delete");
+    let deletes = |flags| fleet.run(&format!("log alter b {flags} --dry-run")).contains("delete");
     assert!(deletes("--retain-for off"), "the size limit stays");
     assert!(!deletes("--retain-for off --retain-size off"));
     fleet.run("log alter b --retain-for 1s");

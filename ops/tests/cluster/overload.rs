@@ -51,7 +51,7 @@ fn a_node_with_the_least_memory_slows_its_producers_and_reports_that() {
         assert_eq!(report["errors"], 0);
         let causes = report["causes"][0]["all"]["parts"].as_array().cloned();
         let is_named =
-            (causes.iter().flatten()).any(|it| it["part"] == "backpressure" && it["node"] == "n1");
+            causes.iter().flatten().any(|it| it["part"] == "backpressure" && it["node"] == "n1");
         is_named && fleet.run("status").contains("n1 slows producers")
     });
     let status = fleet.json("status");

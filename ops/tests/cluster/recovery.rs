@@ -74,7 +74,8 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     fleet.running.clear();
     let recover = "recover n1 --keep n2 --yes";
     let journal = fleet.dir("n1").join("journal-0");
-    let block = (dump(&journal).into_iter())
+    let block = dump(&journal)
+        .into_iter()
         .find(|line| line["kind"] == "block" && number(&line["first_offset"]) > 100);
     let byte = number(&block.unwrap()["byte"]) + 200;
     flip(&journal, byte);

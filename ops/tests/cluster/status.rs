@@ -96,7 +96,7 @@ fn a_dead_nodes_lag_is_true_or_unknown_and_status_fits_80_columns() {
     fleet.run("append a --count 1");
     assert_eq!(lag(&fleet, "a"), None);
     eventually("the new leader's metrics omit the lag", || {
-        (http[..2].iter()).any(|it| !scrape(it).contains_key("peer_lag_bytes{peer=\"n3\"}"))
+        http[..2].iter().any(|it| !scrape(it).contains_key("peer_lag_bytes{peer=\"n3\"}"))
     });
     fleet.run(&format!("append {LONG_NAME} --count 100 --size 1KiB"));
     let known = lag(&fleet, LONG_NAME);

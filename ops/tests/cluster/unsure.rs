@@ -120,8 +120,7 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     eventually("the log has an epoch that starts at its end", || {
         dirs.iter().filter_map(stored).any(|catalog| {
             let logs = catalog.topology().logs.values().filter(|it| it.name == log);
-            (logs.flat_map(|it| &it.restores))
-                .any(|it| text.contains(&format!(" at {},", it.offset)))
+            logs.flat_map(|it| &it.restores).any(|it| text.contains(&format!(" at {},", it.offset)))
         })
     });
     eventually("an unsure node has set its state aside", || {

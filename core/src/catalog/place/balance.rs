@@ -64,7 +64,7 @@ impl Placer<'_> {
         while search.exchanges(Pass::Surplus) {}
         // Small logs even out the counts with fewer bytes.
         let logs = &search.placer.logs;
-        (search.movable).sort_by_key(|at| (logs[*at].topic, logs[*at].weight));
+        search.movable.sort_by_key(|at| (logs[*at].topic, logs[*at].weight));
         while search.exchanges(Pass::Any) | search.pass(Pass::Any) {}
     }
 
@@ -82,7 +82,7 @@ impl<'p, 'a> Search<'p, 'a> {
         let is_movable = |at: &usize| {
             let Draft { group, voters, .. } = &logs[*at];
             voters.len() > 1
-                && (voters.iter()).all(|it| placer.health.is_live(*group, nodes[*it].id))
+                && voters.iter().all(|it| placer.health.is_live(*group, nodes[*it].id))
                 && placer.catalog.topology.logs[group].assigned.is_empty()
                 && !placer.catalog.topology.logs[group].is_pinned
                 && placer.can_move(*group)
@@ -137,7 +137,7 @@ impl<'p, 'a> Search<'p, 'a> {
         let (source, target) = (old.disk_with(0), new.disk_with(log.size));
         let has_space = !target.is_some_and(Disk::is_short);
         // If every disk is short of space, the logs must still be able to spread.
-        let is_no_worse = (source.zip(target)).is_some_and(|(source, target)| {
+        let is_no_worse = source.zip(target).is_some_and(|(source, target)| {
             source.is_short()
                 && new.disk_with(0).is_some_and(Disk::is_short)
                 && target.available >= source.available / 10 * 9
@@ -189,7 +189,7 @@ impl<'p, 'a> Search<'p, 'a> {
             }
         }
         found.remove(0);
-        found.extend((log.origin.iter().copied()).filter(|it| !log.voters.contains(it)));
+        found.extend(log.origin.iter().copied().filter(|it| !log.voters.contains(it)));
         found
     }
 
@@ -213,7 +213,7 @@ impl<'p, 'a> Search<'p, 'a> {
     fn needs_repair(&self, log: &Draft) -> bool {
         log.voters.iter().any(|node| {
             let others = log.without(*node);
-            (self.placer.nodes).crowding(*node, log.want(&others, log.voters.len())) > 0
+            self.placer.nodes.crowding(*node, log.want(&others, log.voters.len())) > 0
                 || self.node(*node).disk_with(0).is_some_and(|it| it.is_short())
         })
     }

@@ -128,7 +128,7 @@ impl<'a> Placer<'a> {
                 shard: log.shard,
                 size: size_of(group) + kept.map_or(0, size_of),
                 origin: placer.nodes.find(catalog.origin_of(group)),
-                voters: (placer.nodes).find(voters.unwrap_or(catalog.target_of(group))),
+                voters: placer.nodes.find(voters.unwrap_or(catalog.target_of(group))),
                 ..Draft::default()
             };
             placer.push(&log.name, draft);

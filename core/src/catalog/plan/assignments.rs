@@ -118,7 +118,7 @@ impl Planner<'_> {
     }
 
     fn join_reassignments(&mut self, placer: &Placer<'_>, logs: Logs) -> Result<Moves, Refusal> {
-        if !(self.catalog.running.as_ref()).is_some_and(|it| it.is_reassignment) {
+        if !self.catalog.running.as_ref().is_some_and(|it| it.is_reassignment) {
             self.require_idle()?;
         }
         self.amend(placer, logs)
@@ -169,7 +169,7 @@ impl Planner<'_> {
             targets.remove(group);
         }
         let others = targets.iter();
-        (moves.targets).extend(others.map(|(group, to)| (*group, roster.positions(to), 0)));
+        moves.targets.extend(others.map(|(group, to)| (*group, roster.positions(to), 0)));
         Ok(moves)
     }
 }

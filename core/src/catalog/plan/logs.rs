@@ -33,7 +33,7 @@ impl Planner<'_> {
         let kept = Catalog::new_kept_names(compaction, main.iter().copied())?;
         self.catalog.check_new_names(&main, &kept)?;
         for name in names {
-            (self.catalog).check_storage(
+            self.catalog.check_storage(
                 name,
                 &Log::default(),
                 options.storage,
@@ -145,7 +145,7 @@ impl Planner<'_> {
             let fix = "give a size from 1 MiB to 24 MiB";
             return Err(Refusal::new(Check::Invalid, reason, fix));
         }
-        (self.catalog).require_level(Level::V3, "records above 1 MiB")?;
+        self.catalog.require_level(Level::V3, "records above 1 MiB")?;
         Ok(Some(Some(size)))
     }
 
@@ -378,7 +378,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn start_epochs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
-        (self.catalog).require_level(Level::V4, "epochs for accepted losses")?;
+        self.catalog.require_level(Level::V4, "epochs for accepted losses")?;
         let (health, logs) = (self.health, &self.catalog.topology.logs);
         let cuts = self.find_logs(names)?.into_iter().filter_map(|group| {
             let (log, end) = (&logs[&group], health.ends.get(&group)?);
@@ -387,7 +387,7 @@ impl Planner<'_> {
                 && health.tolerance(group, &log.voters).is_none()
                 && !log.is_forced;
             let is_new =
-                (log.restores.last()).is_none_or(|it| (it.offset, it.term) != (offset, term));
+                log.restores.last().is_none_or(|it| (it.offset, it.term) != (offset, term));
             (is_stuck && is_new).then_some((group, offset, term))
         });
         let cuts = cuts.collect();

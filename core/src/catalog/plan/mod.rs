@@ -137,7 +137,7 @@ impl Plan {
             live.count().saturating_sub(voters.len() / 2 + 1)
         });
         self.rack_failures_tolerated =
-            (racks.are_used()).then(|| weakest(&|group, it| racks.tolerance(health, group, it)));
+            racks.are_used().then(|| weakest(&|group, it| racks.tolerance(health, group, it)));
     }
 }
 
@@ -243,7 +243,7 @@ impl Planner<'_> {
         };
         let exposed = listed(logs.iter().filter(is_exposed).map(|it| it.1));
         if !exposed.is_empty() {
-            (self.plan.warnings).push(format!("the loss of one rack would stop {exposed}"));
+            self.plan.warnings.push(format!("the loss of one rack would stop {exposed}"));
         }
     }
 
@@ -270,7 +270,7 @@ impl Planner<'_> {
         for (&group, to) in logs {
             let (log, from) = (&catalog.topology.logs[&group], catalog.origin_of(group));
             if to == catalog.target_of(group)
-                && !(log.holders.iter()).any(|it| moves.leaving.binary_search(it).is_ok())
+                && !log.holders.iter().any(|it| moves.leaving.binary_search(it).is_ok())
             {
                 continue;
             }

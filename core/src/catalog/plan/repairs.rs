@@ -139,7 +139,8 @@ impl Planner<'_> {
         for (groups, cause) in [(lost, &*majority), (cramped, "another node with room")] {
             if !groups.is_empty() {
                 let logs = self.log_names(groups);
-                (self.plan.warnings)
+                self.plan
+                    .warnings
                     .push(format!("{logs} will stay on {names}, for lack of {cause}"));
             }
         }
@@ -251,7 +252,7 @@ impl Planner<'_> {
         }
         let logs = self.log_names(groups.iter().copied());
         let members = self.catalog.members.keys();
-        let down = (self.catalog).names(members.filter(|it| self.has_failed(**it)));
+        let down = self.catalog.names(members.filter(|it| self.has_failed(**it)));
         Refusal::new(
             Check::NoMajority,
             format!("there is no live majority for {logs}; down: {down}"),

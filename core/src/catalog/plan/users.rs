@@ -95,7 +95,7 @@ impl Planner<'_> {
         };
         let has_same_name = |kept: &&Grant| {
             let name = (kept.right, kept.resource, &kept.prefix);
-            (grants.iter()).any(|it| !it.is_exact && (it.right, it.resource, &it.prefix) == name)
+            grants.iter().any(|it| !it.is_exact && (it.right, it.resource, &it.prefix) == name)
         };
         for it in user.grants.iter().filter(has_same_name) {
             self.plan.warnings.push(format!("{name} keeps {it}"));

@@ -47,7 +47,7 @@ fn a_factor_of_two_reads_back_through_member_changes_and_a_restore() {
         name: format!("n{id}"),
         address: String::new(),
     });
-    let restored = (cluster.state()).restored(
+    let restored = cluster.state().restored(
         &voters,
         1,
         &Spread::default(),

@@ -31,7 +31,7 @@ fn two_restores_of_one_backup_get_the_epochs_of_their_starts() {
     let ends = BTreeMap::from([(GroupId(1), 7)]);
     // The last start has a clock that is behind the backup's.
     for (start, epoch) in [(200, 200), (300, 300), (50, 100)] {
-        let mut restored = (cluster.state()).restored(
+        let mut restored = cluster.state().restored(
             &nodes,
             1,
             &Spread::default(),

@@ -36,7 +36,7 @@ impl Watched {
             if !self.is_slow {
                 cluster.report();
             }
-            let changes = (self.healer).poll(now, cluster.state(), &cluster.health, &states);
+            let changes = self.healer.poll(now, cluster.state(), &cluster.health, &states);
             if let Some(plan) = changes.into_iter().find_map(|it| cluster.change(it).ok()) {
                 self.healer.on_changed(cluster.state());
                 made.push(plan.summary);
@@ -216,7 +216,7 @@ fn a_node_keeps_the_logs_whose_majorities_it_reaches() {
     let log = (1..=24).rfind(|log| it.cluster.holders(*log).contains(&4)).unwrap();
     let from = it.cluster.holders(log).into_iter().find(|it| *it != 4).unwrap();
     let (name, to) = (format!("t-{}", log - 1), NodeId((from + 2) % 6 + 1));
-    (it.cluster).finish(Change::MoveReplica(name, NodeId(from), to));
+    it.cluster.finish(Change::MoveReplica(name, NodeId(from), to));
     let before = Vec::from_iter((1..=24).map(|log| (log, it.cluster.holders(log))));
     let held = Vec::from_iter(before.into_iter().filter(|it| it.1.contains(&4)));
     let (cut, health) = (&held[0].1, &mut it.cluster.health);

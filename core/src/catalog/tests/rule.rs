@@ -158,7 +158,7 @@ fn gossip_yields_to_racks_unless_a_new_log_could_not_start() {
     let tolerated = cluster.finish(Change::BalanceReplicas).rack_failures_tolerated;
     assert_eq!(tolerated.map(|it| (it.before, it.after)), Some((0, 1)));
     let stop =
-        |ids: &[u64]| (cluster.state()).check_stop(&names("n", ids.to_vec()), Health::default());
+        |ids: &[u64]| cluster.state().check_stop(&names("n", ids.to_vec()), Health::default());
     assert_eq!([stop(&[2]).is_ok(), stop(&[2, 3]).is_ok()], [true, false]);
 }
 
@@ -195,6 +195,6 @@ fn a_namesake_and_a_restored_cluster_keep_their_racks() {
         assert_eq!(String::from_iter(new.racks().into_values()), racks);
         assert_eq!(new.rack_risks(), []);
         spread.racks =
-            (names("n", 1..=7).into_iter().zip("xyyyyzz".chars().map(String::from))).collect();
+            names("n", 1..=7).into_iter().zip("xyyyyzz".chars().map(String::from)).collect();
     }
 }

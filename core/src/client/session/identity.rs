@@ -46,7 +46,7 @@ impl Session {
     pub(super) fn check_identity(&self, endpoint: &Endpoint) -> Result<(), LinkFault> {
         let own = self.identity.value;
         let is_connected =
-            || (self.endpoints.iter()).any(|it| it.open().is_some() && it.identity == own);
+            || self.endpoints.iter().any(|it| it.open().is_some() && it.identity == own);
         if are_foreign(own, endpoint.identity) {
             Err(wrong_cluster(format!(
                 "it belongs to another cluster with the same names (identity {:016x}, not {own:016x})",
@@ -64,6 +64,6 @@ impl Session {
 
     /// An open connection that has turned out to lead to another cluster.
     pub(in crate::client) fn foreign_connection(&self) -> Option<(ConnectionId, LinkFault)> {
-        (self.endpoints.iter()).find_map(|it| Some((it.open()?, self.check_identity(it).err()?)))
+        self.endpoints.iter().find_map(|it| Some((it.open()?, self.check_identity(it).err()?)))
     }
 }

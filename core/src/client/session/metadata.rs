@@ -120,7 +120,7 @@ impl Session {
     /// Whether the node there is no longer a member. If it was down at its removal, it may never learn
     /// of that, and answers from an outdated catalog and outdated replicas.
     pub(super) fn is_removed(&self, endpoint: &Endpoint) -> bool {
-        (endpoint.node).is_some_and(|node| self.nodes().iter().all(|it| it.id != node))
+        endpoint.node.is_some_and(|node| self.nodes().iter().all(|it| it.id != node))
     }
 
     /// The addresses of the nodes; connected ones first, and of those the preferred one. Catalog requests

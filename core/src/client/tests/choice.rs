@@ -172,7 +172,7 @@ fn a_removed_node_gets_no_catalog_requests_and_no_reads() {
 
 fn identify(harness: &mut Harness, connection: ConnectionId, identity: u64) {
     let state = v2::ClusterState { identity, access_revision: 0 };
-    (harness.client).step_v2(connection, v2::Message::ClusterState(state));
+    harness.client.step_v2(connection, v2::Message::ClusterState(state));
 }
 
 #[test]

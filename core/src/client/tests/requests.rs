@@ -362,7 +362,7 @@ fn extra_time_lengthens_the_timeout_of_one_append() {
             options.conditions.operation = operation;
             let (now, records) = (harness.now, Records::one(Bytes::new()).unwrap());
             let effects = &mut harness.effects;
-            (harness.client).submit(now, GROUP, (token, now, now), records, options, effects);
+            harness.client.submit(now, GROUP, (token, now, now), records, options, effects);
         }
         for (span, ended) in [(1_100, [true, false]), (1_800, [true, false]), (200, [true; 2])] {
             harness.pass(ms(span));

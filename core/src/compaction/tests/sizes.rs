@@ -101,7 +101,7 @@ fn records_that_compress_by_less_than_half_are_kept_plain() {
     (0..100).for_each(|key| world.put(&key.to_string(), Some(&noise(&world, 1000))));
     settle(&world, &mut Cleaner::new(0), &eager(|_| {}));
     assert_eq!(world.first.get(), 99);
-    assert!((world.kept.borrow().iter()).all(|it| matches!(it, Append::Plain(_))));
+    assert!(world.kept.borrow().iter().all(|it| matches!(it, Append::Plain(_))));
 }
 
 #[test]

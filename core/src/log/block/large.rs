@@ -139,7 +139,7 @@ impl<'a> Append<'a> {
     /// The Kafka batch that is this stub's body, if any.
     pub(crate) fn batch_in(self, body: &Bytes) -> Option<Batch> {
         let batch = Batch::of_payload(body).filter(|it| it.count() == self.header.record_count);
-        (self.stub()?.is_batch).then_some(batch?.share(body))
+        self.stub()?.is_batch.then_some(batch?.share(body))
     }
 }
 

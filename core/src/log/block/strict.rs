@@ -78,7 +78,7 @@ fn snappy(blocks: &[&[u8]]) -> Checked {
 }
 
 fn lz4(bytes: &[u8]) -> Checked {
-    let rest = &mut (bytes.strip_prefix(LZ4_MAGIC)).ok_or("it is not a standard LZ4 frame")?;
+    let rest = &mut bytes.strip_prefix(LZ4_MAGIC).ok_or("it is not a standard LZ4 frame")?;
     let descriptor = take(rest, 2)?;
     let (flags, block_size_max) = (descriptor[0], 1 << (8 + 2 * (descriptor[1] >> 4 & 7)));
     let size_if = |flag: u8, size| if flags & flag == 0 { 0 } else { size };

@@ -227,7 +227,7 @@ impl Reply {
 
     /// Whether a block precedes the next one that the reply needs, or is that one.
     fn has_reached(&self, block: &BlockHeader) -> bool {
-        (self.next).map_or(block.first_offset <= self.end, |next| block.index <= next)
+        self.next.map_or(block.first_offset <= self.end, |next| block.index <= next)
     }
 
     /// Takes those of some consecutive blocks that continue it. Returns whether there were any.

@@ -216,7 +216,7 @@ impl Cache {
             self.evict(true);
         }
         let slabs = &mut self.slabs;
-        (slabs.free.pop()).or_else(|| slabs.limit.map(|_| Slab::new(slabs.size)))
+        slabs.free.pop().or_else(|| slabs.limit.map(|_| Slab::new(slabs.size)))
     }
 
     /// Seals the open write batch, which must be whole sectors.
@@ -269,7 +269,7 @@ impl Cache {
         if is_short && self.slabs.read_count() >= 2 * READ_COUNT_MIN {
             self.evict(true);
         }
-        let slab = (self.slabs.free.pop()).unwrap_or_else(|| Slab::new(self.slabs.size));
+        let slab = self.slabs.free.pop().unwrap_or_else(|| Slab::new(self.slabs.size));
         self.slabs.kept.push_back(Used::new(slab, true));
         self.unread_size_max = self.unread_size_max.saturating_add(self.slabs.size / 16);
         self.slabs.idle_since = None;

@@ -58,7 +58,7 @@ impl Link {
     pub(crate) fn encode(&self, out: &mut impl BufMut) {
         let name = [self.number, self.origin, self.id];
         let contents = [self.first, self.end, self.index, self.time, self.position];
-        (name.into_iter().chain(contents)).for_each(|it| out.put_u64_le(it));
+        name.into_iter().chain(contents).for_each(|it| out.put_u64_le(it));
         for field in [self.size, self.footer_size, self.footer_sum] {
             out.put_u32_le(field);
         }

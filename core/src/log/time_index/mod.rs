@@ -176,7 +176,7 @@ impl TimeSearch {
         let (Range { start, end }, distance) = self.candidates.pop().expect("it has a probe");
         let mut add = |range: Range<u64>, distance| {
             let range = range.start.max(start)..range.end;
-            (self.candidates).extend((!range.is_empty()).then_some((range, distance)));
+            self.candidates.extend((!range.is_empty()).then_some((range, distance)));
         };
         let Some(index) = index.filter(|it| end - distance < it.end && it.end <= end) else {
             add(end - distance..end, u64::MAX);

@@ -83,7 +83,7 @@ impl Backpressure {
 
     /// Released clients skip stages that they do not know.
     pub(crate) fn summary(&self, now: Nanos) -> impl Iterator<Item = StageStatus> {
-        let seen = (self.totals.iter().zip(Cause::ALL)).filter(|it| it.0.append_count > 0);
+        let seen = self.totals.iter().zip(Cause::ALL).filter(|it| it.0.append_count > 0);
         seen.map(move |(total, cause)| {
             let (_, current, previous) = total.recent_at(now);
             let span = Nanos(PERIOD.0 + now.0 % PERIOD.0);

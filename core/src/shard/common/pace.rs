@@ -181,7 +181,7 @@ impl Pace {
 /// other sample.
 fn approach(estimate: &mut Nanos, sample: Nanos, part: u64) {
     let step = (estimate.0 / part).max(1_000);
-    estimate.0 = (sample.0).clamp(estimate.0.saturating_sub(step), estimate.0 + step);
+    estimate.0 = sample.0.clamp(estimate.0.saturating_sub(step), estimate.0 + step);
 }
 
 #[cfg(test)]

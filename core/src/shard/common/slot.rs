@@ -214,7 +214,8 @@ impl SlotQueue {
             let parent = at.checked_sub(1).map(|at| at / 2);
             let children = 2 * at + 1..self.heap.len().min(2 * at + 3);
             let child = || children.min_by_key(|child| self.heap[*child]);
-            let next = (parent.filter(|parent| entry < self.heap[*parent]))
+            let next = parent
+                .filter(|parent| entry < self.heap[*parent])
                 .or_else(|| child().filter(|child| self.heap[*child] < entry));
             let moved = next.map_or(entry, |next| self.heap[next]);
             self.heap[at] = moved;

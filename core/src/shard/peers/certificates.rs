@@ -12,11 +12,11 @@ const REPORT_TTL: Nanos = Nanos::from_millis(5_000);
 impl PeersState {
     pub(crate) fn note_expired_certificate(&mut self, now: Nanos, node: NodeId) {
         self.expired_certificates.retain(|_, until| now < *until);
-        (self.expired_certificates).insert(node, now.after(REPORT_TTL));
+        self.expired_certificates.insert(node, now.after(REPORT_TTL));
     }
 
     pub(crate) fn has_expired_certificate(&self, now: Nanos, node: NodeId) -> bool {
-        (self.expired_certificates.get(&node)).is_some_and(|until| now < *until)
+        self.expired_certificates.get(&node).is_some_and(|until| now < *until)
     }
 }
 
@@ -31,7 +31,7 @@ impl Peers<'_> {
         self.peers.note_expired_certificate(now, me);
         let message = v2::Message::CertificateExpired(CertificateExpired::default());
         let frame = self.cx.encoder.frame_v2(&message);
-        for peer in (self.peers.nodes.iter()).filter(|it| self.peers.speaks_v5(**it)) {
+        for peer in self.peers.nodes.iter().filter(|it| self.peers.speaks_v5(**it)) {
             self.cx.send(*peer, Lane::Control, frame.clone());
         }
     }

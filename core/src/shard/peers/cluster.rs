@@ -77,7 +77,7 @@ impl PeersState {
 
     /// Whether the journal may start a write.
     pub(crate) fn is_access_stored(&self) -> bool {
-        (self.cluster.storing).is_none_or(|it| self.identities.file.is_durable(it))
+        self.cluster.storing.is_none_or(|it| self.identities.file.is_durable(it))
     }
 }
 
@@ -149,8 +149,8 @@ impl Peers<'_> {
         let Knowledge { identity, peers, ignored, .. } = &mut self.peers.cluster;
         let is_joining =
             *identity == 0 && self.cx.topology.awaits_epoch() && peers.values().any(|it| *it > 0);
-        let others = (peers.iter())
-            .filter(|(_, it)| are_foreign(*identity, **it) || is_joining && **it == 0);
+        let others =
+            peers.iter().filter(|(_, it)| are_foreign(*identity, **it) || is_joining && **it == 0);
         *ignored = others.map(|(peer, _)| *peer).collect();
     }
 

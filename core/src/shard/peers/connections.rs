@@ -76,8 +76,8 @@ impl Peers<'_> {
             let detail = "the handshake is incomplete or out of order";
             return self.refuse(connection, RefusedReason::HelloMisplaced, detail);
         };
-        let identity = (self.peers.cluster.pending.get(&connection)).map_or(0, |it| it.identity);
-        let verify = |()| (self.peers.handshake).verify(self.cx, &self.peers.nodes, &hello, expect);
+        let identity = self.peers.cluster.pending.get(&connection).map_or(0, |it| it.identity);
+        let verify = |()| self.peers.handshake.verify(self.cx, &self.peers.nodes, &hello, expect);
         match self.peers.cluster.check(identity).and_then(verify) {
             Ok(()) => self.open_session(connection, hello, Some(expect), v2::VERSION, false),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),

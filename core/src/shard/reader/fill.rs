@@ -205,7 +205,7 @@ impl Reader<'_> {
         {
             let (end, ahead_size) =
                 (Bounds::of(last).end, fill.ahead_size.saturating_sub(found.size()));
-            (found.slices.iter()).for_each(|it| self.index_read(slot, it, fill.is_sequential));
+            found.slices.iter().for_each(|it| self.index_read(slot, it, fill.is_sequential));
             self.read_ahead(slot, end, ahead_size);
             read = found.slices;
         }

@@ -153,6 +153,6 @@ impl Reader<'_> {
     pub(super) fn uncache(&mut self, slot: Slot) {
         self.reader.fills.damaged.remove(&slot);
         let log = self.replicas.groups[slot].id();
-        (self.replicas.journal.cache).drop_before(log, Offset(u64::MAX));
+        self.replicas.journal.cache.drop_before(log, Offset(u64::MAX));
     }
 }

@@ -51,7 +51,7 @@ impl ReadBack {
     pub(crate) fn release_below(&mut self, lsn: Lsn, ring: &Ring) {
         if !self.0.is_empty() {
             let end = ring.start_of(ring.file_of(lsn));
-            (self.0).extract_if(..end, |_, it| !matches!(it, Chunk::Reading(_))).for_each(drop);
+            self.0.extract_if(..end, |_, it| !matches!(it, Chunk::Reading(_))).for_each(drop);
         }
     }
 

@@ -108,7 +108,8 @@ impl Repair<'_> {
                 occasion: *occasion,
                 covered: covered.collect(),
                 node_tag: node_tag(&self.cx.config),
-                has_sole_replica: (groups.iter())
+                has_sole_replica: groups
+                    .iter()
                     .any(|it| it.raft().configuration().members().len() == 1),
             };
             self.cx.ask(Request::CheckFiles(Box::new(check)));

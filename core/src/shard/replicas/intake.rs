@@ -59,7 +59,7 @@ impl Intake {
     /// The part of this node's whole limit that each leader may use: that of the busiest one.
     pub(crate) fn share_of(&self, limit: u64) -> u64 {
         let sizes = self.received.values();
-        (sizes.clone().max()).map_or(limit, |most| scale(limit, *most, sizes.sum()))
+        sizes.clone().max().map_or(limit, |most| scale(limit, *most, sizes.sum()))
     }
 
     /// Call it at regular intervals.

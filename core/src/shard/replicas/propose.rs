@@ -40,7 +40,7 @@ impl Replicas<'_> {
     }
 
     fn propose_block(&mut self, slot: Slot) {
-        let mark = (self.replicas.journal.open_block()).map_or(0, |it| it.own_time_mark);
+        let mark = self.replicas.journal.open_block().map_or(0, |it| it.own_time_mark);
         // A block is empty if its only append was malformed.
         let Some(entry) = self.replicas.journal.finish_block() else {
             return;
@@ -63,7 +63,7 @@ impl Replicas<'_> {
             && let mark = group.producers().state().time
             && let Some(payload) = group.time_index.close_interval(mark)
             && self.cx.topology.level >= Level::V3
-            && (self.open_block(slot, BlockKind::Configuration, payload.len())).is_some()
+            && self.open_block(slot, BlockKind::Configuration, payload.len()).is_some()
         {
             let journal = &mut self.replicas.journal;
             let pushed = journal.push_opaque(&opaque_append(&payload), [&payload[..]].into_iter());

@@ -224,8 +224,8 @@ impl SegmentMap {
         let Some(point) = self.last_where(|point| key(point) <= from) else {
             return self.size();
         };
-        let mut files = (self.files.iter()).skip_while(|it| it.header.segment < point.number);
-        let rest = (files.next()).map_or(0, |it| it.size.saturating_sub(point.position));
+        let mut files = self.files.iter().skip_while(|it| it.header.segment < point.number);
+        let rest = files.next().map_or(0, |it| it.size.saturating_sub(point.position));
         let end = files.clone().next().map_or(end, |next| key(&next.begin()));
         share_from(rest, key(&point)..end, from) + files.map(|it| it.size).sum::<u64>()
     }

@@ -109,7 +109,7 @@ impl Replication<'_> {
             let terms =
                 groups.map(|group| GroupTerm { term: group.raft().term().0, group: group.id().0 });
             let terms = terms.collect();
-            let frame = (self.cx.encoder).frame_v2(&v2::Message::Terms(Terms { terms }));
+            let frame = self.cx.encoder.frame_v2(&v2::Message::Terms(Terms { terms }));
             for peer in self.peers.nodes() {
                 if self.peers.speaks_v2(*peer) {
                     self.cx.send(*peer, Lane::Control, frame.clone());
@@ -121,7 +121,7 @@ impl Replication<'_> {
     pub(crate) fn on_terms(&mut self, from: NodeId, body: &Terms) {
         for GroupTerm { term, group } in &body.terms {
             if let Some(slot) = self.replicas.groups.find(GroupId(*group)) {
-                (self.replicas.quiescence).on_term_reported(slot, from, Term(*term));
+                self.replicas.quiescence.on_term_reported(slot, from, Term(*term));
             }
         }
     }
@@ -187,8 +187,7 @@ impl Replication<'_> {
                     {
                         is_quiescent = false;
                         is_urgent |= !self.replicas.quiescence.follows(slot, peer)
-                            || (group.raft().progress(peer))
-                                .is_none_or(|it| it.round() < beat.round);
+                            || group.raft().progress(peer).is_none_or(|it| it.round() < beat.round);
                         pending_beats[place].push(Beat {
                             group: group.id().0,
                             term: beat.term.0,

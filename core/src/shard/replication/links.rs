@@ -71,7 +71,7 @@ impl Replication<'_> {
         if group.raft().leader().is_some() {
             self.challenge_leader(group.id());
         } else if self.peers.liveness.is_idle(now) && !group.is_stopped() {
-            let timeout = (self.peers.liveness).busy_timeout(now, group.raft().membership());
+            let timeout = self.peers.liveness.busy_timeout(now, group.raft().membership());
             self.replicas.groups.wake(slot);
             self.replicas().notify_raft(slot, |raft, _| raft.expedite_election(now, timeout));
         }
@@ -110,7 +110,7 @@ impl Replication<'_> {
         peers.retain(|it| !broken.contains(it));
         if now >= self.replication.links.ask_at {
             self.replication.links.ask_at = now.after(ASK_INTERVAL);
-            (peers.iter()).for_each(|it| self.send_probe(*it, now.0, false));
+            peers.iter().for_each(|it| self.send_probe(*it, now.0, false));
         }
         let liveness = &self.peers.liveness;
         broken.retain(|to| peers.iter().any(|it| liveness.reports_clean(now, *it, *to)));

@@ -45,7 +45,9 @@ impl Replication<'_> {
         let limit = whole.map(|it| intake.share_of(it).max(least));
         if limit.or(intake.limit_of(me)).is_some() {
             let bytes_per_second = limit.unwrap_or(0);
-            let frame = (self.cx.encoder)
+            let frame = self
+                .cx
+                .encoder
                 .frame_v2(&v2::Message::IntakeLimit(IntakeLimit { bytes_per_second }));
             for peer in self.peers.nodes().iter().filter(|it| self.peers.speaks_v5(**it)) {
                 self.cx.send(*peer, Lane::Control, frame.clone());

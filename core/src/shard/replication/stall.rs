@@ -83,7 +83,7 @@ impl Writes {
 
     /// The same, including the marker's write.
     fn wait(&self, now: Nanos) -> Nanos {
-        (self.age(now)).max(now.since(self.marker_since.unwrap_or(now)))
+        self.age(now).max(now.since(self.marker_since.unwrap_or(now)))
     }
 
     /// The slowest recent write, including those in flight.

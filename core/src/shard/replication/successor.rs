@@ -56,7 +56,7 @@ impl Replication<'_> {
     /// nearest one, so this node's own round trips show that. A voter that is down keeps counting as near.
     pub(super) fn is_far(&self, slot: Slot, peer: NodeId) -> bool {
         let (liveness, raft) = (&self.peers.liveness, self.replicas.groups[slot].raft());
-        let Reverse(own) = (raft.membership()).reached(|it| Reverse(liveness.distance(it)));
+        let Reverse(own) = raft.membership().reached(|it| Reverse(liveness.distance(it)));
         fitness::is_far(liveness.distance(peer), own)
     }
 

@@ -143,7 +143,7 @@ impl Admission {
             let outlet = self.outlets.get_mut(connection).expect("it has a line");
             while let admits @ [_, true] = outlet.admits()
                 && let Some((claim, fetch)) =
-                    (outlet.line).pop(|it, _| admits[usize::from(it.is_at_end)])
+                    outlet.line.pop(|it, _| admits[usize::from(it.is_at_end)])
             {
                 outlet.reserve(now, claim, fetch.1.request);
                 self.line.push(claim, fetch);

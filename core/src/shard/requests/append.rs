@@ -174,11 +174,7 @@ impl Requests<'_> {
         let ack = Ack {
             connection,
             request,
-            arrival: (self.cx.stages).on_append(
-                self.cx.now,
-                header.record_count,
-                Waited::of(frame),
-            ),
+            arrival: self.cx.stages.on_append(self.cx.now, header.record_count, Waited::of(frame)),
             ..Ack::default()
         };
         if is_control {

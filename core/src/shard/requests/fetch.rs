@@ -170,7 +170,7 @@ impl Requests<'_> {
             is_at_end: rest.is_some(),
         };
         let (now, disk) = (self.cx.now, self.reader.load(&self.cx.shape));
-        match (self.requests.admission).enter(now, claim, (log, request), disk) {
+        match self.requests.admission.enter(now, claim, (log, request), disk) {
             Verdict::Serve => self.answer_fetch(slot, request),
             Verdict::Refuse => self.reply_fetch(slot, &request, FetchOutcome::Busy),
             Verdict::Wait => {

@@ -210,7 +210,7 @@ impl Requests<'_> {
         self.continue_upload(slot);
         self.settle_trims(slot, index);
         if self.requests.logs[slot].tier.is_some() {
-            (self.requests.committed_tiers).push(self.replicas.groups[slot].id());
+            self.requests.committed_tiers.push(self.replicas.groups[slot].id());
         }
         let start = self.replicas.groups[slot].trims().start();
         if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start

@@ -174,7 +174,7 @@ impl Requests<'_> {
         let settings = self.requests.settings.with_announced(announced);
         let may_delete = settings.may_delete(revision);
         let earlier =
-            (self.requests.outdated).filter(|it| !it.0.may_delete(revision) && it.0 <= settings);
+            self.requests.outdated.filter(|it| !it.0.may_delete(revision) && it.0 <= settings);
         self.requests.outdated = earlier.or((!may_delete).then_some((settings, now)));
         while let Some(group) = self.requests.committed_tiers.pop() {
             if let Some(slot) = self.replicas.active_slot(group) {

@@ -71,7 +71,7 @@ impl Requests<'_> {
         match stub.is_batch {
             // The listener applies the topic's limit. It has seen level 3, so this shard is about to.
             true if self.cx.topology.level < Level::V3 => Err(AppendRefusal::overloaded()),
-            false if !(self.replicas.groups[slot].log().record_size_max).is_some_and(fits) => {
+            false if !self.replicas.groups[slot].log().record_size_max.is_some_and(fits) => {
                 Err(AppendRefusal::of(NotCommittedReason::RecordTooLarge))
             }
             _ => Ok(stub),
@@ -236,7 +236,7 @@ impl Requests<'_> {
         if self.replicas.journal.pressure().size_free == 0
             || self.storage().is_backed_up(slot)
             || self.must_spare_journal(slot, header.payload_size)
-            || (self.replicas().open_block(slot, BlockKind::Configuration, size)).is_none()
+            || self.replicas().open_block(slot, BlockKind::Configuration, size).is_none()
         {
             self.requests.refused_full_count += 1;
             return Err(self.journal_full());
@@ -246,7 +246,7 @@ impl Requests<'_> {
             payload_size: header.payload_size,
             ..opaque_append(&[])
         };
-        let pushed = (self.replicas.journal).push_opaque(&opaque, chunks);
+        let pushed = self.replicas.journal.push_opaque(&opaque, chunks);
         self.replicas().close_block();
         pushed.map_err(|_| AppendRefusal::of(NotCommittedReason::Malformed))?;
         self.cx.counters.appended_bytes += size as u64;

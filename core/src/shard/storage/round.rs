@@ -120,7 +120,7 @@ impl Storage<'_> {
         if begun_count == TURN_WRITE_COUNT_MAX {
             self.storage.sharing.review_at = Some(self.cx.now);
         }
-        let stages = || (round.members.iter()).map(|slot| &self.storage.writers[*slot].stage);
+        let stages = || round.members.iter().map(|slot| &self.storage.writers[*slot].stage);
         if round.unplanned.is_empty() && !stages().any(Stage::is_preparing_span) {
             let spans: Vec<Span> = stages().filter_map(Stage::ready_span).cloned().collect();
             self.end_wait(round.file);

@@ -127,7 +127,7 @@ impl Storage<'_> {
             && let Some((&(oldest, slot), &size)) = self.storage.queue.queued.first_key_value()
             && self.has_batch_memory(slot)
         {
-            let rate = (self.cx.pace).write_rate(self.storage.queue.size, self.room(oldest));
+            let rate = self.cx.pace.write_rate(self.storage.queue.size, self.room(oldest));
             let (queue, due) = (&mut self.storage.queue, self.cx.pace.write_due());
             if begun_count == TURN_WRITE_COUNT_MAX || now < due && rate < u64::MAX {
                 queue.due = Some(due);
@@ -148,7 +148,7 @@ impl Storage<'_> {
         }
         let queue = &mut self.storage.queue;
         let is_busy = queue.reading_count > 0 || !queue.writes.is_empty();
-        (queue.speed).advance(now, is_busy && self.storage.shortage.is_none());
+        queue.speed.advance(now, is_busy && self.storage.shortage.is_none());
     }
 
     /// How far the journal may grow until the block at `oldest` is in a segment. That is until the block would
@@ -166,7 +166,7 @@ impl Storage<'_> {
     pub(crate) fn intake_limit(&mut self) -> Option<u64> {
         let (queue, writers) = (&mut self.storage.queue, &self.storage.writers);
         let ended =
-            (queue.begun).extract_if(.., |slot, _| matches!(writers[*slot].stage, Stage::Idle));
+            queue.begun.extract_if(.., |slot, _| matches!(writers[*slot].stage, Stage::Idle));
         queue.size -= ended.map(|(_, (_, size))| size).sum::<u64>();
         let (queue, shape) = (&self.storage.queue, &self.cx.shape);
         let queued = queue.queued.keys().take(1).map(|key| key.0);

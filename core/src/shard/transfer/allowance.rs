@@ -39,7 +39,7 @@ impl Balance {
     }
 
     fn cap(&mut self, size: u64) {
-        self.0 = (self.0).min(i128::from(size) * NANOS_PER_SECOND);
+        self.0 = self.0.min(i128::from(size) * NANOS_PER_SECOND);
     }
 }
 

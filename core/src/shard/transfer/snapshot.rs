@@ -122,7 +122,7 @@ impl Transfer<'_> {
         // Filling a gap replays the trims.
         if is_current && group.gaps().is_none() {
             group.on_leader_trimmed(Offset(body.start.to_native()));
-            (self.replicas.journal.cache).drop_before(group.id(), group.trims().start());
+            self.replicas.journal.cache.drop_before(group.id(), group.trims().start());
         }
     }
 

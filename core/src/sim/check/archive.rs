@@ -81,7 +81,7 @@ impl KeptBlocks {
 
     pub(crate) fn on_written(&mut self, block: &Block<'_>) {
         let key = (block.header().index, block.header().sum);
-        (self.uncommitted).entry(key).or_insert_with(|| Bytes::copy_from_slice(block.bytes()));
+        self.uncommitted.entry(key).or_insert_with(|| Bytes::copy_from_slice(block.bytes()));
     }
 
     /// Returns the state of the log's objects, if the block changes that.

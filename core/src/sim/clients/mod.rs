@@ -89,7 +89,7 @@ impl World<'_> {
                 number,
                 self.groups[position],
                 position,
-                (self.swarm.election_timeout()).max(Nanos(IN_FLIGHT_SIZE * byte_span.0)),
+                self.swarm.election_timeout().max(Nanos(IN_FLIGHT_SIZE * byte_span.0)),
                 self.swarm.node_count,
                 &mut self.rng,
             );

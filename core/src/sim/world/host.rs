@@ -45,12 +45,12 @@ impl World<'_> {
 
     /// Ends the pause of retention that follows a start, or limits it to a topology that lags.
     pub(super) fn read_catalog(&mut self, node: Party) {
-        let revision = (self.operator.as_ref()).map_or(0, |it| it.topology().restriction_revision);
+        let revision = self.operator.as_ref().map_or(0, |it| it.topology().restriction_revision);
         let now = self.now;
         let it = self.process(node);
         it.catalog_at = Nanos(u64::MAX);
         let event = Event::CatalogRead(revision);
-        (it.shard).step_event(it.clock.local(now), event, &mut it.effects);
+        it.shard.step_event(it.clock.local(now), event, &mut it.effects);
     }
 
     pub(super) fn serve_requests(&mut self, node: Party) {

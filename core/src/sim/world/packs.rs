@@ -81,7 +81,7 @@ impl World<'_> {
         let log_count = PACK_LOG_COUNT_MIN - usize::from(!starts_packs);
         if !disk.shared_files().is_free(write.segment, write.position) {
             self.begin_shared_task(node, SharedTask::MakeFree(write));
-        } else if (disk.pack_index).wants(
+        } else if disk.pack_index.wants(
             write.segment,
             write.position,
             write.buffer.len(),

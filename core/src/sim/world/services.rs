@@ -124,7 +124,7 @@ impl Host for Folder<'_> {
 
     async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), ()> {
         self.reach()?;
-        (self.store.0.borrow_mut()).insert((self.group, name.into()), bytes.into());
+        self.store.0.borrow_mut().insert((self.group, name.into()), bytes.into());
         self.reach()
     }
 
@@ -246,13 +246,13 @@ impl World<'_> {
     }
 
     fn note(&mut self, node: Party, what: &str) {
-        (self.trace).emit(Lane::Node(node), "service", format_args!("{what}"));
+        self.trace.emit(Lane::Node(node), "service", format_args!("{what}"));
     }
 
     fn run_archivers(&mut self, node: Party) {
         let process = self.nodes[node].process.as_ref();
         for tier in process.map_or_else(Vec::new, |it| it.shard.query().tiers()) {
-            let down = (self.nodes.iter()).filter(|it| self.in_burst && it.process.is_none());
+            let down = self.nodes.iter().filter(|it| self.in_burst && it.process.is_none());
             let silent = down.map(|it| it.id).collect();
             let Services { rng, store, .. } = self.services.as_mut().expect("there are services");
             let folder = Folder {
@@ -266,7 +266,10 @@ impl World<'_> {
                 offers: RefCell::default(),
             };
             let process = self.nodes[node].process.as_mut().expect("checked above");
-            let archiver = (process.services.archivers.entry(tier.group))
+            let archiver = process
+                .services
+                .archivers
+                .entry(tier.group)
                 .or_insert_with(|| Archiver::new(OBJECT_SIZE));
             if archiver.is_due(&tier, folder.now()) {
                 let result = at_once(archiver.step(&folder, &tier));

@@ -75,7 +75,7 @@ impl World<'_> {
         let is_done = match &task {
             SharedTask::Share(share) => {
                 let is_packed = |it: &crate::shared::Span| {
-                    (disk.pack_index.locate(it.segment, it.range().start)).is_some()
+                    disk.pack_index.locate(it.segment, it.range().start).is_some()
                 };
                 !share.spans.iter().any(is_packed) && disk.share(share)
             }

@@ -65,7 +65,7 @@ fn committer(cluster: &mut Cluster, millis: usize) -> Option<usize> {
     nodes.find(|&node| {
         cluster.send_append(node, LOG, (2, 0), b"record");
         cluster.run(20);
-        (cluster.take_append_reply()).is_some_and(|it| it.outcome == Outcome::Committed.code())
+        cluster.take_append_reply().is_some_and(|it| it.outcome == Outcome::Committed.code())
     })
 }
 
@@ -94,7 +94,7 @@ fn only_the_faulty_node_is_unfit_and_a_safe_stop_leaves_a_log_that_commits() {
 fn http_probes_pass_only_on_nodes_that_store_what_the_leader_sends() {
     for (fault, reason, duties) in FAULTS {
         let (mut cluster, _) = broken(3, fault);
-        (cluster.cut).extend(cluster.cut.clone().iter().map(|it| (it.1, it.0)));
+        cluster.cut.extend(cluster.cut.clone().iter().map(|it| (it.1, it.0)));
         cluster.run(2_000);
         let leader = committer(&mut cluster, 4_000).unwrap();
         for node in 0..if fault == "dead" { 2 } else { 3 } {

@@ -42,7 +42,7 @@ impl Move {
         }
         if size > 0 && !std::mem::replace(&mut self.is_appending, true) {
             let leader = self.cluster.leader(self.group);
-            (self.cluster).send_append(leader, self.group, (1, self.sequence), &vec![7; size]);
+            self.cluster.send_append(leader, self.group, (1, self.sequence), &vec![7; size]);
         }
         self.cluster.run(1);
     }

@@ -177,8 +177,7 @@ fn after_a_restart_the_journal_is_read_in_chunks() {
     );
     assert!(!rates.contains(&0), "{rates:?}");
     let Producer { group, sequence, .. } = it.producers[1];
-    (it.cluster)
-        .assert_serves(1, GroupId(group), 0..sequence, |at, value| value == [at as u8; 400]);
+    it.cluster.assert_serves(1, GroupId(group), 0..sequence, |at, value| value == [at as u8; 400]);
 }
 
 #[test]

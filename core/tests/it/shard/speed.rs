@@ -29,7 +29,7 @@ fn appends_of_one_kibibyte_are_written_once() {
     let is_shared = (0..550).any(|sequence| {
         (1..=LOG_COUNT).for_each(|log| _ = bench.append(log, sequence, &record));
         bench.turns(4);
-        (bench.share.as_ref()).is_some_and(|it| it.spans.len() == LOG_COUNT as usize)
+        bench.share.as_ref().is_some_and(|it| it.spans.len() == LOG_COUNT as usize)
     });
     assert!(is_shared);
 }

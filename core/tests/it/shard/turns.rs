@@ -97,7 +97,7 @@ impl Host {
         };
         let mut frame = encode(&fetch, &[]).to_vec();
         Isolation::None.write(reader as u16, &mut frame);
-        (self.bench.inbox).push((ConnectionId(it.connection), frame.into()));
+        self.bench.inbox.push((ConnectionId(it.connection), frame.into()));
         self.fetches.push((reader, from));
     }
 
@@ -137,25 +137,25 @@ impl Host {
         }
         let total: usize = queued.values().sum();
         assert!(total <= NODE_ROOM + 2 * FETCH_SIZE, "{queued:?}");
-        (self.bench).tell(Event::ReplyRoom(None, NODE_ROOM.saturating_sub(total)));
+        self.bench.tell(Event::ReplyRoom(None, NODE_ROOM.saturating_sub(total)));
         for (connection, size) in queued {
             assert!(size <= CONNECTION_ROOM + 2 * FETCH_SIZE, "{connection}");
             let room = CONNECTION_ROOM.saturating_sub(size);
-            (self.bench).tell(Event::ReplyRoom(Some(ConnectionId(connection)), room));
+            self.bench.tell(Event::ReplyRoom(Some(ConnectionId(connection)), room));
         }
     }
 
     fn turn(&mut self, turn: u64) {
         if self.below(10) == 0 {
             let (sequence, size) = (self.appended_at.len() as u64, self.below(20_000));
-            (self.bench).send_append(LIVE, (9, 1), sequence, &record(size as usize, 1));
+            self.bench.send_append(LIVE, (9, 1), sequence, &record(size as usize, 1));
             self.appended_at.push(turn);
         }
         self.report_room();
         self.bench.turn();
         for (ConnectionId(connection), frames) in std::mem::take(&mut self.bench.replies) {
             let frames = frames.into_iter().filter(|_| connection >= 1000);
-            (self.unsent).extend(frames.map(|it| (connection, it.len(), it)));
+            self.unsent.extend(frames.map(|it| (connection, it.len(), it)));
         }
         // Connections share the link equally.
         let mut left = NODE_RATE;

@@ -96,12 +96,12 @@ async fn view_after_elections(
         partition_of(&log.name).is_some_and(|(name, _)| topics.is_none_or(|it| is_among(it, name)))
     };
     let is_electing = |view: &View, id: GroupId, log: &Log| {
-        (view.status.logs.get(&id)).is_some_and(|it| it.leader.is_none())
+        view.status.logs.get(&id).is_some_and(|it| it.leader.is_none())
             && !lacks_quorum(&view.status, id, log)
             && is_asked(log)
     };
     while began_at.elapsed() < cluster.client().with_distance(ELECTION_WAIT)
-        && (cluster.topology().logs.iter()).any(|(id, log)| is_electing(&view, *id, log))
+        && cluster.topology().logs.iter().any(|(id, log)| is_electing(&view, *id, log))
     {
         view = cluster.view_from(port).await;
     }
@@ -219,7 +219,7 @@ pub(crate) fn describe_partition(
         .with_isr_nodes(select(&|node| is_in_sync(&view.status, id, log, node)))
         .with_offline_replicas(select(&|node| !is_online(node)));
     let is_listed = |node: &&NodeId| view.brokers.contains_key(node);
-    let remote = (replicas.iter().filter(is_listed)).find(|it| view.status.defers_to(**it, log));
+    let remote = replicas.iter().filter(is_listed).find(|it| view.status.defers_to(**it, log));
     if epoch.is_none() || remote.is_none() && is_online(own) && lacks_quorum(&view.status, id, log)
     {
         let error = Code::LeaderNotAvailable.code();

@@ -115,7 +115,7 @@ pub(crate) async fn epoch_ends(
             it.with_partition(index)
         });
         let topic = OffsetForLeaderTopicResult::default().with_topic(text(&name));
-        (response.topics).push(topic.with_partitions(partitions.collect()));
+        response.topics.push(topic.with_partitions(partitions.collect()));
     }
     response
 }

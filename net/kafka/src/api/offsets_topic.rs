@@ -281,7 +281,7 @@ pub(crate) async fn fetch_with_view(
         let data = PartitionData::default().with_error_code(code(&read));
         let (records, end) = read.unwrap_or((Slices::default(), -1));
         let data = data.with_high_watermark(end).with_last_stable_offset(end);
-        partitions.push((data.with_log_start_offset(end.min(0))).with_partition_index(index));
+        partitions.push(data.with_log_start_offset(end.min(0)).with_partition_index(index));
         all_records.push(records);
     }
     let size: usize = all_records.iter().map(Slices::memory_size).sum();
@@ -290,13 +290,13 @@ pub(crate) async fn fetch_with_view(
         false => request.wait.min(RETRY_PAUSE),
     };
     request.size_max = request.size_max.saturating_sub(size);
-    (fetcher.counters.viewed).fetch_add(size as u64, Ordering::Relaxed);
+    fetcher.counters.viewed.fetch_add(size as u64, Ordering::Relaxed);
     let mut fetched = fetcher.fetch(user, request, alarm, memory).await;
     fetched.records.append(&mut all_records);
     memory.set(fetched.records.iter().map(Slices::memory_size).sum());
     let (name, id) = topic.fields();
     let topic = FetchableTopicResponse::default().with_topic(text(name));
-    (fetched.response.responses).push(topic.with_topic_id(id).with_partitions(partitions));
+    fetched.response.responses.push(topic.with_topic_id(id).with_partitions(partitions));
     fetched
 }
 

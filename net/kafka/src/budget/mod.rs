@@ -85,7 +85,7 @@ pub struct Gauges(Vec<(&'static str, Arc<Pool>)>);
 impl Gauges {
     /// Each share's name, used bytes and limit.
     pub fn read(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
-        (self.0.iter()).map(|(name, pool)| (*name, lock(&pool.usage).total, pool.limit))
+        self.0.iter().map(|(name, pool)| (*name, lock(&pool.usage).total, pool.limit))
     }
 }
 

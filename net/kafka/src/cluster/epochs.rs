@@ -53,14 +53,14 @@ impl Cluster {
     /// The epoch of the last restore or recovery of the cluster, or of one of these logs.
     pub(crate) fn restore_epoch<'a>(&self, logs: impl IntoIterator<Item = &'a GroupId>) -> i32 {
         let topology = self.topology();
-        let logs = (logs.into_iter().chain([&CATALOG])).filter_map(|it| topology.logs.get(it));
+        let logs = logs.into_iter().chain([&CATALOG]).filter_map(|it| topology.logs.get(it));
         logs.map(|it| of_records(&it.restores)).max().unwrap_or(0)
     }
 
     /// The epoch in a log's batches.
     pub(crate) fn record_epoch(&self, log: &str) -> i32 {
         let (topology, group) = (self.topology(), self.client.log_id(log));
-        (group.and_then(|it| topology.logs.get(&it))).map_or(0, |it| it.record_epoch())
+        group.and_then(|it| topology.logs.get(&it)).map_or(0, |it| it.record_epoch())
     }
 
     pub(crate) fn restores(&self, log: &str) -> Vec<RestorePoint> {
@@ -85,7 +85,7 @@ impl Cluster {
             return Ok(None);
         }
         let in_term = |term| leader_epoch(&self.topology(), log, term);
-        let mut current = (self.survey.leader(id)).and_then(|(_, term)| in_term(term));
+        let mut current = self.survey.leader(id).and_then(|(_, term)| in_term(term));
         if current.is_none_or(|it| known >= 0 && known != it) {
             current = in_term(self.survey.term_since(id, asked_at).await);
         }

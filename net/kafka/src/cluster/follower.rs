@@ -91,7 +91,7 @@ impl Follower {
                     Ok(Ok(page)) if page.bounds.end >= end => {
                         this.on_end(id, page.bounds.end);
                         let size = page.reply_size() as u64;
-                        (this.counters.follower_bytes).fetch_add(size, Ordering::Relaxed);
+                        this.counters.follower_bytes.fetch_add(size, Ordering::Relaxed);
                         return Ok(page);
                     }
                     Ok(Ok(_) | Err(FetchError::BeyondEnd { .. }))

@@ -18,7 +18,7 @@ impl Cluster {
     /// A busy node can miss a survey, so this takes two of them, and a failed read of the catalog in between.
     pub(crate) async fn lacks_majority(&self) -> bool {
         self.survey.recent_status().await.is_minority
-            && (self.within(2 * CATALOG_TIMEOUT, self.client.refresh())).await != Some(Ok(()))
+            && self.within(2 * CATALOG_TIMEOUT, self.client.refresh()).await != Some(Ok(()))
             && self.survey.recent_status().await.is_minority
     }
 
@@ -44,9 +44,11 @@ impl Cluster {
             self.survey.next_status().await;
             while self.lacks_majority().await {
                 let status = self.survey.recent_status().await;
-                let serves = (self.topology().logs.values())
-                    .any(|it| partition_of(&it.name).is_some() && status.has_majority(&it.voters));
-                (self.counters.is_cut_off).store(!serves, Ordering::Relaxed);
+                let serves =
+                    self.topology().logs.values().any(|it| {
+                        partition_of(&it.name).is_some() && status.has_majority(&it.voters)
+                    });
+                self.counters.is_cut_off.store(!serves, Ordering::Relaxed);
                 sleep(RETRY_PAUSE).await;
             }
             self.counters.is_cut_off.store(false, Ordering::Relaxed);

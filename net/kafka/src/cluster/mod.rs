@@ -106,7 +106,7 @@ impl Cluster {
         wait: Duration,
         work: F,
     ) -> impl Future<Output = Option<F::Output>> {
-        (self.client.unless_stalled(wait, Box::pin(work))).map(Result::ok)
+        self.client.unless_stalled(wait, Box::pin(work)).map(Result::ok)
     }
 
     pub(crate) fn survey(&self) -> &Survey {

@@ -96,7 +96,7 @@ impl<'a> Partition<'a> {
     }
 
     pub(crate) async fn timestamp_at(self, offset: u64) -> Result<Option<i64>, FetchError> {
-        let read = (self.client).read_page(self.log, self.id, ReadRequest::new(offset, 1));
+        let read = self.client.read_page(self.log, self.id, ReadRequest::new(offset, 1));
         let (records, _) = read.await?.decode::<StoredMessage>()?;
         Ok(records.first().and_then(|it| it.message.timestamp))
     }

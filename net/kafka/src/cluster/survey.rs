@@ -121,7 +121,7 @@ impl Status {
 
     /// Whether the log's leader seems to be behind a broken link.
     fn hides_leader(&self, id: GroupId, log: &Log) -> bool {
-        let is_lost = |it| (self.hidden.get(it)).is_some_and(|it| it.1 >= BROKEN_LINK_AFTER);
+        let is_lost = |it| self.hidden.get(it).is_some_and(|it| it.1 >= BROKEN_LINK_AFTER);
         let is_unknown = self.logs.get(&id).is_some_and(|it| it.leader.is_none());
         is_unknown && log.voters.iter().any(is_lost)
     }
@@ -137,7 +137,9 @@ impl Status {
         partitions.find(|(id, log)| self.hides_leader(**id, log))?;
         let log = topology.logs.get(&groups)?;
         let leader = self.logs.get(&groups)?.leader?;
-        (log.voters.iter().copied())
+        log.voters
+            .iter()
+            .copied()
             .find(|&it| it != leader && is_in_sync(self, groups, log, it) && has_listener(it))
     }
 
@@ -160,7 +162,7 @@ impl Leases {
     fn new(leases: Vec<LeaseInfo>) -> Self {
         let mut all = Self::default();
         for LeaseInfo { name, holder, .. } in leases {
-            let default = (name.strip_prefix(BROKER_LEASE_PREFIX)).map(|node| (DEFAULT, node));
+            let default = name.strip_prefix(BROKER_LEASE_PREFIX).map(|node| (DEFAULT, node));
             let named = || name.strip_prefix(PORT_LEASE_PREFIX)?.split_once('/');
             if name == COORDINATOR_LEASE {
                 all.coordinator = holder.parse().ok().map(NodeId);
@@ -206,12 +208,12 @@ impl Survey {
     }
 
     pub(crate) fn has_run_since(&self, time: Instant) -> bool {
-        (self.status.latest.borrow().as_ref()).is_some_and(|it| it.started_at >= time)
+        self.status.latest.borrow().as_ref().is_some_and(|it| it.started_at >= time)
     }
 
     /// Whether this node was in a minority at the last survey, however old.
     pub(crate) fn was_minority(&self) -> bool {
-        (self.status.latest.borrow().as_ref()).is_some_and(|it| it.value.is_minority)
+        self.status.latest.borrow().as_ref().is_some_and(|it| it.value.is_minority)
     }
 
     /// A log's leader and term at the last survey, however old. If there was none, another survey starts.
@@ -227,7 +229,7 @@ impl Survey {
 
     pub(crate) fn has_listener(&self, node: NodeId) -> bool {
         let latest = self.leases.latest.borrow();
-        (latest.as_ref()).is_some_and(|it| it.value.of(DEFAULT).contains_key(&node))
+        latest.as_ref().is_some_and(|it| it.value.of(DEFAULT).contains_key(&node))
     }
 
     /// Whether every listener had this port at the last survey. If not, that is checked again now and then.
@@ -237,7 +239,7 @@ impl Survey {
             all.keys().all(|it| named.contains_key(it))
         };
         let is_everywhere = port == DEFAULT
-            || (self.leases.latest.borrow().as_ref()).is_some_and(|it| has_all(&it.value));
+            || self.leases.latest.borrow().as_ref().is_some_and(|it| has_all(&it.value));
         if !is_everywhere && self.leases.recent().is_none() {
             self.leases.wanted.notify_one();
         }
@@ -270,7 +272,7 @@ impl Survey {
         let recent = self.status.recent().filter(|_| self.has_run_since(time));
         let status = match recent {
             Some(status) => status,
-            None => (self.status.get(STATUS_WAIT.saturating_sub(time.elapsed()))).await,
+            None => self.status.get(STATUS_WAIT.saturating_sub(time.elapsed())).await,
         };
         status.logs.get(&log).map_or(0, |it| it.term)
     }
@@ -288,7 +290,9 @@ pub(crate) struct View {
 
 impl View {
     fn new(own: NodeId, port: &Port, status: Rc<Status>, leases: &Leases) -> Self {
-        let brokers: BTreeMap<_, _> = (leases.of(&port.name).iter())
+        let brokers: BTreeMap<_, _> = leases
+            .of(&port.name)
+            .iter()
             .filter(|(node, _)| status.may_be_up(**node))
             .chain([(&own, &port.advertised())])
             .filter_map(|(node, address)| Some((*node, split_address(address)?)))
@@ -314,7 +318,8 @@ impl View {
 
     /// Any listener can administer the cluster.
     pub(crate) fn controller(&self) -> BrokerId {
-        (self.brokers.keys())
+        self.brokers
+            .keys()
             .min_by_key(|node| !is_up(&self.status, **node))
             .map_or(NO_BROKER, |node| broker_id(*node))
     }
@@ -445,7 +450,7 @@ impl Cluster {
     /// Whether a recent survey found no way to a leader of the log. If so, another one is started.
     pub(crate) fn is_leaderless(&self, log: &str) -> bool {
         let latest = self.survey.status.latest.borrow();
-        if !(latest.as_ref()).is_some_and(|it| it.value.has_leaderless_log) {
+        if !latest.as_ref().is_some_and(|it| it.value.has_leaderless_log) {
             return false;
         }
         drop(latest);

@@ -169,7 +169,10 @@ async fn edit_log(client: &Client, name: &str, edit: &Edit) -> Result<(), EditEr
             acquired => acquired?,
         };
         // A list of leases is linearizable, so it cannot miss a coordinator.
-        while (client.leases_with_prefix(COORDINATOR_LEASE).await?.iter())
+        while client
+            .leases_with_prefix(COORDINATOR_LEASE)
+            .await?
+            .iter()
             .any(|it| it.token < lease.token())
         {
             sleep(RETRY_PAUSE).await;
@@ -192,7 +195,7 @@ async fn write(client: &Client, token: u64, name: &str, edit: &Edit) -> Result<(
     let mut groups = store::load(client).await.map_err(EditError::Read)?;
     // It must be below the epoch of any later recovery. Only administrators can read the catalog.
     let restore_epoch = match client.catalog().await {
-        Ok(it) => (it.topology().logs.values()).fold(0, |max, it| it.record_epoch().max(max)),
+        Ok(it) => it.topology().logs.values().fold(0, |max, it| it.record_epoch().max(max)),
         Err(_) => RestorePoint::epoch_at(ringwood_net::clock::date()),
     };
     apply(client, &mut groups, name, edit, restore_epoch)?;

@@ -44,8 +44,7 @@ impl Coordinator {
 
     /// A node that was down during its removal learns of it only as a client of the others.
     async fn await_unlisted(&self) {
-        while (self.cluster.client().cluster().nodes.iter()).any(|it| it.id == self.cluster.node())
-        {
+        while self.cluster.client().cluster().nodes.iter().any(|it| it.id == self.cluster.node()) {
             sleep(LIST_INTERVAL).await;
         }
     }
@@ -64,7 +63,7 @@ impl Coordinator {
                     status.next_coordinator(&topology, log, |it| survey.has_listener(it))
                 && let Ok(()) = client.transfer_leadership(LOG, topology.name_of(next)).await
             {
-                (self.log).warn(
+                self.log.warn(
                     "this node hands over the coordination: it cannot reach a partition's leader",
                 );
                 sleep(HANDOVER_PAUSE).await;
@@ -149,7 +148,7 @@ impl Coordinator {
         self.expect_role();
         if let Some(old) = holder {
             let release =
-                (self.cluster.client()).release_lease(COORDINATOR_LEASE, Owner::Token(old.token));
+                self.cluster.client().release_lease(COORDINATOR_LEASE, Owner::Token(old.token));
             let _ = release.await;
         }
         self.acquire().await
@@ -171,7 +170,7 @@ impl Coordinator {
     async fn acquire(&self) -> Option<Lease> {
         let holder = self.cluster.node().to_string();
         let acquired =
-            (self.cluster.client()).acquire_lease(COORDINATOR_LEASE, &holder, COORDINATOR_TTL);
+            self.cluster.client().acquire_lease(COORDINATOR_LEASE, &holder, COORDINATOR_TTL);
         acquired.await.ok()
     }
 

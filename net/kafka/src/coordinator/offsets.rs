@@ -64,7 +64,7 @@ impl Committed {
 
     /// The offset, if it is valid and applies to this log.
     pub(super) fn offset_in(&self, log: Option<GroupId>) -> Option<u64> {
-        (u64::try_from(self.offset).ok()).filter(|_| log == Some(self.log))
+        u64::try_from(self.offset).ok().filter(|_| log == Some(self.log))
     }
 }
 

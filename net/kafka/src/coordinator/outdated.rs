@@ -99,7 +99,7 @@ impl Coordinator {
         next_log: GroupId,
         has_read: bool,
     ) -> bool {
-        let Some(member) = (group.consumers.as_ref()).and_then(|it| it.members.get(&caller.member))
+        let Some(member) = group.consumers.as_ref().and_then(|it| it.members.get(&caller.member))
         else {
             return log >= next_log;
         };
@@ -164,7 +164,7 @@ impl Coordinator {
         if must_reassign {
             groups.change_members(&caller.group, now, |it| it.reassign(caller, now));
         }
-        (self.counters.outdated_commits).fetch_add(count as u64, Ordering::Relaxed);
+        self.counters.outdated_commits.fetch_add(count as u64, Ordering::Relaxed);
         result
     }
 
@@ -176,10 +176,10 @@ impl Coordinator {
             let log = topology.logs.get(&it.log)?;
             let cut = cut_below(log, 0, it.offset)?;
             Some(async move {
-                let end = (self.cluster.within(END_TIMEOUT, client.end_offset(&log.name))).await;
+                let end = self.cluster.within(END_TIMEOUT, client.end_offset(&log.name)).await;
                 if matches!(end, Some(Ok(end)) if end.cast_signed() < it.offset) {
                     it.offset = cut;
-                    (self.counters.outdated_commits).fetch_add(1, Ordering::Relaxed);
+                    self.counters.outdated_commits.fetch_add(1, Ordering::Relaxed);
                 }
             })
         });

@@ -135,7 +135,7 @@ pub(super) fn offsets(name: &str, partitions: Vec<Partition>, offsets: &Offsets)
 
 /// The changed members in one record, or else the whole group.
 pub(super) fn consumers(name: &str, group: &Group) -> Vec<Vec<u8>> {
-    let changes = (group.membership.consumers.as_ref()).and_then(|it| it.take_changes());
+    let changes = group.membership.consumers.as_ref().and_then(|it| it.take_changes());
     let record = changes.map(|it| encode(&Record::Consumers(name.into(), it)));
     let record = record.filter(|it| it.len() <= RECORD_SIZE_MAX);
     record.map_or_else(|| members(name, group), |it| vec![it])
@@ -154,7 +154,7 @@ pub(super) fn members(name: &str, group: &Group) -> Vec<Vec<u8>> {
     let parts = packed.chunks(RECORD_SIZE_MAX - PART_PREFIX.len());
     let last = StoredGroup { parts: Some(parts.len()), ..StoredGroup::default() };
     let parts = parts.map(|part| [PART_PREFIX, part].concat());
-    (parts.chain([encode(&Record::Members(name.into(), last))])).collect()
+    parts.chain([encode(&Record::Members(name.into(), last))]).collect()
 }
 
 /// The subscriptions of a group's members are much alike, so they compress well.
@@ -276,18 +276,18 @@ impl Replay {
         match serde_json::from_slice(record) {
             Ok(Record::Offsets(name, entries)) => {
                 self.groups.raise_order(&entries);
-                (self.groups).restore(&name, now, |group| restore_offsets(group, entries));
+                self.groups.restore(&name, now, |group| restore_offsets(group, entries));
             }
             Ok(Record::Members(name, stored)) => match stored.parts {
-                None => (self.groups).restore(&name, now, |group| stored.restore(group, now)),
+                None => self.groups.restore(&name, now, |group| stored.restore(group, now)),
                 Some(count) => {
                     let packed = parts[parts.len().saturating_sub(count)..].concat();
                     if let Some(stored) = unpack(&packed) {
-                        (self.groups).restore(&name, now, |group| stored.restore(group, now));
+                        self.groups.restore(&name, now, |group| stored.restore(group, now));
                     }
                 }
             },
-            Ok(Record::Consumers(name, stored)) => (self.groups).restore(&name, now, |group| {
+            Ok(Record::Consumers(name, stored)) => self.groups.restore(&name, now, |group| {
                 group.change_members(|it| it.restore_consumers(stored));
             }),
             Ok(Record::Deleted(name)) => self.groups.forget(&name),

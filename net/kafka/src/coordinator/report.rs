@@ -95,7 +95,7 @@ fn clients(group: &Membership) -> BTreeMap<String, GroupMember> {
     let consumers = group.consumers.iter().flat_map(|it| &it.members);
     let consumers = consumers.map(|(id, it)| (id.clone(), member(&it.profile())));
     let classic = group.members.iter();
-    (classic.map(|(id, it)| (id.clone(), member(&it.profile))).chain(consumers)).collect()
+    classic.map(|(id, it)| (id.clone(), member(&it.profile))).chain(consumers).collect()
 }
 
 /// The partitions of each member, by topic.
@@ -126,7 +126,7 @@ fn partitions(status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
     let partitions = readers.into_iter().filter_map(|(partition, member)| {
         let name = log_name(&partition.topic, partition.index);
         let log = status.logs.get(&name);
-        let committed = (offsets.get(&partition)).and_then(|it| it.offset_in(log.map(|it| it.id)));
+        let committed = offsets.get(&partition).and_then(|it| it.offset_in(log.map(|it| it.id)));
         let log = log.filter(|it| !it.replicas.is_empty());
         let unread_from = |first_offset: u64| first_offset.max(committed.unwrap_or(0));
         (member.is_some() || committed.is_some()).then(|| PartitionOffset {

@@ -156,7 +156,7 @@ impl Coordinator {
             [TICK, SWEEP_INTERVAL, WARNING_INTERVAL].map(Periodic::every);
         let mut warnings = [WARNING_INTERVAL; 2].map(Periodic::every);
         let mut durable_count = 0;
-        (groups.borrow_mut().transactions).set_position(writer.end_offset);
+        groups.borrow_mut().transactions.set_position(writer.end_offset);
         groups.borrow_mut().resume_transactions(Instant::now());
         loop {
             groups.borrow_mut().time = transaction::now();
@@ -188,7 +188,7 @@ impl Coordinator {
                 store::append(&client, token, batch).await?;
             }
             durable_count = taken_count;
-            (groups.borrow_mut().transactions).set_position(writer.end_offset);
+            groups.borrow_mut().transactions.set_position(writer.end_offset);
             let trim_offset = writer.take_trim_offset(&groups.borrow());
             if let Some(offset) = trim_offset
                 // With a token, it could wait for the catalog.
@@ -265,7 +265,7 @@ impl Coordinator {
         let mut groups = self.groups.borrow_mut();
         let dates = self.dates();
         let count = groups.sweep_transactions(dates);
-        (self.counters.forgotten_ids).fetch_add(count as u64, Ordering::Relaxed);
+        self.counters.forgotten_ids.fetch_add(count as u64, Ordering::Relaxed);
         self.publish_sizes(&groups);
         groups.sweep(&Sweep {
             now,
@@ -360,7 +360,7 @@ impl Coordinator {
 
     /// Waits until a request may hold a copy of this many bytes during [`Self::with`].
     pub(super) async fn reserve(&self, size: usize) -> SemaphorePermit<'_> {
-        let permit = (self.read_memory).acquire_many(size.min(READ_SIZE_MAX) as u32);
+        let permit = self.read_memory.acquire_many(size.min(READ_SIZE_MAX) as u32);
         permit.await.expect("it is never closed")
     }
 

@@ -217,7 +217,7 @@ impl Writer {
     pub(super) fn take_trim_offset(&mut self, groups: &Groups) -> Option<u64> {
         let taken_count = groups.backlog.taken_count();
         let snapshot =
-            (self.snapshot).take_if(|it| it.has_all_ids && it.added_count <= taken_count)?;
+            self.snapshot.take_if(|it| it.has_all_ids && it.added_count <= taken_count)?;
         self.snapshot_size = self.log_size;
         Some(snapshot.start_offset)
     }

@@ -159,7 +159,7 @@ impl Groups {
         group.charged = size;
         if std::mem::take(&mut group.membership.needs_saving) {
             self.backlog.add_members(name);
-        } else if (group.membership.consumers.iter()).any(|it| it.has_changes()) {
+        } else if group.membership.consumers.iter().any(|it| it.has_changes()) {
             self.backlog.add_consumers(name);
         }
         Some(result)
@@ -195,7 +195,7 @@ impl Groups {
     }
 
     pub(super) fn raise_order(&mut self, offsets: &[(Partition, Committed)]) {
-        self.order = (offsets.iter().map(|(_, it)| it.order)).fold(self.order, u64::max);
+        self.order = offsets.iter().map(|(_, it)| it.order).fold(self.order, u64::max);
     }
 
     /// Removes a group without a record.
@@ -206,7 +206,7 @@ impl Groups {
     }
 
     fn remove(&mut self, name: &str) {
-        (self.backlog).add_deletion(name, self.by_name[name].offsets.all().keys());
+        self.backlog.add_deletion(name, self.by_name[name].offsets.all().keys());
         self.forget(name);
     }
 
@@ -229,7 +229,7 @@ impl Groups {
     /// Whether a user may enlarge or create a group.
     pub(super) fn has_room(&mut self, name: &str, user: &Owner, growth: usize) -> bool {
         let has_room = match self.by_name.get(name) {
-            None => (self.usage).allows(user, 0, GROUP_OVERHEAD + name.len() + growth, true),
+            None => self.usage.allows(user, 0, GROUP_OVERHEAD + name.len() + growth, true),
             Some(group) => {
                 let adopted = if group.owner == *user { 0 } else { group.charged };
                 growth == 0 || self.usage.allows(user, adopted, growth, false)
@@ -315,7 +315,7 @@ impl Groups {
     pub(super) fn heartbeat(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {
         check_name(&caller.group)?;
         let group = self.by_name.get_mut(&caller.group);
-        (group.ok_or(Code::UnknownMemberId)?.membership).heartbeat(caller, now)
+        group.ok_or(Code::UnknownMemberId)?.membership.heartbeat(caller, now)
     }
 
     pub(super) fn leave(
@@ -366,7 +366,7 @@ impl Groups {
         commits: Vec<(Partition, Committed)>,
         now: Instant,
     ) {
-        (self.backlog).add_offsets(name, commits.iter().map(|(partition, _)| partition));
+        self.backlog.add_offsets(name, commits.iter().map(|(partition, _)| partition));
         let time = self.time;
         self.edit_as(name, user, |groups| {
             groups.create(name, now);
@@ -448,7 +448,7 @@ impl Groups {
             let dropped = self.edit(name, |group| {
                 let dropped = group.offsets.drop_logs(sweep.is_deleted);
                 let room = DELETED_COUNT_MAX.saturating_sub(group.deleted_offsets.len());
-                (group.deleted_offsets).extend(dropped.iter().take(room).cloned());
+                group.deleted_offsets.extend(dropped.iter().take(room).cloned());
                 if group.is_empty() {
                     group.deleted_offsets.clear();
                 }

@@ -282,7 +282,7 @@ impl User {
 
     /// `None` also once its connection must end, so that its request waits no longer.
     pub(crate) fn quota(&self, direction: Direction, client: &str) -> Option<Quota> {
-        let quota = (self.security.policy()).quota(direction, &self.principal, client);
+        let quota = self.security.policy().quota(direction, &self.principal, client);
         quota.filter(|_| self.flaw().is_none())
     }
 

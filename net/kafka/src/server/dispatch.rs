@@ -59,7 +59,7 @@ pub(super) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
             return encode(&header, response);
         }
     }
-    (response.api_keys).push(ApiVersion::default().with_api_key(STREAMS_HEARTBEAT));
+    response.api_keys.push(ApiVersion::default().with_api_key(STREAMS_HEARTBEAT));
     encode(&header, response)
 }
 

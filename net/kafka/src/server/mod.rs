@@ -55,7 +55,7 @@ impl Common {
     ) -> io::Result<Self> {
         let counters = Arc::new(Counters {
             memory: budget.gauges(),
-            connections: (ports.iter().map(|it| (it.name.clone(), 0.into()))).collect(),
+            connections: ports.iter().map(|it| (it.name.clone(), 0.into())).collect(),
             ..Counters::default()
         });
         let log = Arc::new(ServerLog::new(node.notifier()));

@@ -176,7 +176,7 @@ impl Broker {
         };
         drop(value);
         let (peer, mut request) = (call.peer, BASE64.decode(call.request).unwrap_or_default());
-        let user = (call.user).into_user(peer, &self.ports[0], self.gate.security());
+        let user = call.user.into_user(peer, &self.ports[0], self.gate.security());
         if let Some(part) = call.part {
             request = match self.add_part(part, &request, &user.owner).await {
                 Some(Some(whole)) => whole,

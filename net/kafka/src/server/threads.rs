@@ -196,7 +196,7 @@ fn least_deserving(sources: impl Iterator<Item = IpAddr>) -> Option<usize> {
     for (at, source) in sources.enumerate() {
         counts.entry(source).or_insert((0, at)).0 += 1;
     }
-    let largest = (counts.into_values()).max_by_key(|(count, first)| (*count, Reverse(*first)));
+    let largest = counts.into_values().max_by_key(|(count, first)| (*count, Reverse(*first)));
     largest.map(|it| it.1)
 }
 

@@ -42,7 +42,7 @@ pub fn all(overview: &Overview) -> Vec<Topic<'_>> {
         let partitions = (0..).map_while(|index| logs.get(&index).copied()).collect();
         Topic { name, partitions }
     });
-    (topics.filter(|it| !it.partitions.is_empty() && check_topic(it.name).is_ok())).collect()
+    topics.filter(|it| !it.partitions.is_empty() && check_topic(it.name).is_ok()).collect()
 }
 
 #[must_use]

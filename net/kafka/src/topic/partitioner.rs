@@ -11,7 +11,7 @@ fn murmur2(bytes: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const FACTOR: u32 = 0x5bd1_e995;
     let mix = |value: u32, shift: u32| (value ^ (value >> shift)).wrapping_mul(FACTOR);
-    let word = |bytes: &[u8]| (bytes.iter().rev()).fold(0, |word, it| word << 8 | u32::from(*it));
+    let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, it| word << 8 | u32::from(*it));
     let mut hash = SEED ^ bytes.len() as u32;
     for chunk in bytes.chunks(4) {
         hash = match chunk.len() {

@@ -136,7 +136,7 @@ pub(crate) fn append(
             let decompresses =
                 codec != 0 && format.is_uncompressed || codec == ZSTD && !format.reads_zstd;
             let plain = decompresses.then(|| batch.plain().ok()).flatten();
-            let size = (plain.as_ref()).map_or(batch.bytes().len(), |it| HEADER_SIZE + it.len());
+            let size = plain.as_ref().map_or(batch.bytes().len(), |it| HEADER_SIZE + it.len());
             if start + size > limit.size && !limit.needs_one {
                 return from;
             }
@@ -277,7 +277,7 @@ fn encode_batch<'a>(
     while let Some(it) = records.peek() {
         let time = it.timestamp.unwrap_or(NO_TIMESTAMP);
         let time_delta =
-            (time.checked_sub(base_time)).filter(|it| *it == 0 || attributes & APPEND_TIME == 0);
+            time.checked_sub(base_time).filter(|it| *it == 0 || attributes & APPEND_TIME == 0);
         let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(it.offset - offset)) else {
             break;
         };

@@ -51,7 +51,7 @@ pub(super) fn heartbeat(r: &mut Reader) -> Option<Heartbeat> {
         names: r.nullable_array(Reader::string)?.map(BTreeSet::from_iter),
         pattern: r.since(1, Reader::nullable_string)?,
         assignor: r.nullable_string()?,
-        owned: (r.nullable_structs(topic)?).map(|it| it.into_iter().flatten().collect()),
+        owned: r.nullable_structs(topic)?.map(|it| it.into_iter().flatten().collect()),
     })
 }
 

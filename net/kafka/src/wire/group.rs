@@ -204,7 +204,7 @@ fn join(r: &mut Reader) -> Option<JoinRequest> {
     Some(JoinRequest {
         group,
         session_timeout,
-        rebalance_timeout: (r.since(1, |r| millis(r).map(Some))?).unwrap_or(session_timeout),
+        rebalance_timeout: r.since(1, |r| millis(r).map(Some))?.unwrap_or(session_timeout),
         identity: identity(r, 5)?,
         protocol_type: r.string()?,
         protocols: r.structs(|r| {

@@ -97,7 +97,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
         ApiKey::ListTransactions => Request::List(Filter {
             states: BTreeSet::from_iter(r.array(Reader::string)?),
             producers: BTreeSet::from_iter(r.array(Reader::i64)?),
-            older_than: (r.since(1, |r| r.i64().map(Some))?).filter(|it| *it >= 0),
+            older_than: r.since(1, |r| r.i64().map(Some))?.filter(|it| *it >= 0),
         }),
         ApiKey::DescribeTransactions => {
             Request::Describe(BTreeSet::from_iter(r.array(Reader::string)?))
@@ -134,14 +134,14 @@ fn offset_commit(r: &mut Reader) -> Option<Request> {
     let (id, group, producer) = (r.string()?, r.string()?, producer(r)?);
     let caller = Caller {
         group,
-        generation: (r.since(3, |r| r.i32().map(Some))?).unwrap_or(NO_GENERATION),
+        generation: r.since(3, |r| r.i32().map(Some))?.unwrap_or(NO_GENERATION),
         member: r.since(3, Reader::string)?,
         instance: r.since(3, Reader::nullable_string)?,
     };
     let topics = by_partition(r, |r| {
         Some(Commit {
             offset: r.i64()?,
-            leader_epoch: (r.since(2, |r| r.i32().map(Some))?).filter(|epoch| *epoch >= 0),
+            leader_epoch: r.since(2, |r| r.i32().map(Some))?.filter(|epoch| *epoch >= 0),
             metadata: r.string()?,
         })
     })?;

@@ -43,7 +43,7 @@ fn the_session_epoch_alone_says_whether_a_fetch_is_full() {
         for epoch in [-2, -1, 0, 1] {
             let request = fetch("session", &[0], 1).with_session_id(id);
             let response = raw.call(12, &request.with_session_epoch(epoch));
-            let count = (response.responses.first()).map(|it| records(&it.partitions[0]).len());
+            let count = response.responses.first().map(|it| records(&it.partitions[0]).len());
             let expected = match epoch {
                 -1 | 0 => (0, epoch == 0, Some(1)),
                 _ => (Code::FetchSessionIdNotFound.code(), false, None),

@@ -146,7 +146,7 @@ async fn renew_when_due(shared: &Arc<Shared>) {
                 let batch = batch.iter().map(|(_, id)| (*id, claims.kept[id].clone()));
                 renewals.spawn(renew(Arc::clone(shared), batch.collect()));
             }
-            (claims.due.first()).map_or(Duration::MAX, |it| Duration::from_nanos(it.0.since(now).0))
+            claims.due.first().map_or(Duration::MAX, |it| Duration::from_nanos(it.0.since(now).0))
         };
         let _ = tokio::time::timeout(pause, shared.keeper.rescheduled.notified()).await;
     }

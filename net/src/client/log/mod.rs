@@ -166,7 +166,7 @@ impl Log {
     /// so tasks that share a log should await their own appends. A log that is created again starts afresh.
     /// Failures from before the log existed count too, for up to a million such names.
     pub async fn flush(&self) -> Result<(), AppendError> {
-        (self.discover().await).or(Err(AppendError::NotCommitted(NotLeader)))?;
+        self.discover().await.or(Err(AppendError::NotCommitted(NotLeader)))?;
         self.client.shared().flush(&self.name).await
     }
 
@@ -176,7 +176,7 @@ impl Log {
     /// # Errors
     /// [`AppendError::StaleToken`] if the log's token is higher. The call can be repeated after any error.
     pub async fn fence(&self, token: u64) -> Result<Self, AppendError> {
-        (self.discover().await).or(Err(AppendError::NotCommitted(NotLeader)))?;
+        self.discover().await.or(Err(AppendError::NotCommitted(NotLeader)))?;
         self.client.fence(&self.name, token).await?;
         Ok(self.client.with_token(token).log(&self.name))
     }
@@ -197,7 +197,7 @@ impl Log {
 
     fn queue(&self) -> Option<Arc<LogQueue>> {
         let mut queue = lock(&self.queue);
-        if (queue.as_ref()).is_none_or(|it| it.is_retired.load(Ordering::Relaxed)) {
+        if queue.as_ref().is_none_or(|it| it.is_retired.load(Ordering::Relaxed)) {
             *queue = self.client.shared().log(&self.name);
         }
         queue.clone()

@@ -130,7 +130,7 @@ impl Reader {
         if start == Start::Oldest && end != Bound::Unbounded {
             start = Start::Near(log.start_offset().await?);
         }
-        let opened = (log.client).open_cursor(&log.name, start, Isolation::Committed);
+        let opened = log.client.open_cursor(&log.name, start, Isolation::Committed);
         let (cursor, _) = opened.await?;
         let cursor = match end {
             Bound::Included(offset) => cursor.ending_at(offset.saturating_add(1)),
@@ -164,7 +164,7 @@ impl Reader {
     /// The offset from which a [`Log::tail`] would continue this reader.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        (self.fetched.front()).map_or(self.from, |it| it.offset)
+        self.fetched.front().map_or(self.from, |it| it.offset)
     }
 
     /// The next record, or `None` at the end of the range. Cancel safe.

@@ -53,7 +53,7 @@ impl Client {
     /// Includes every append and transaction step acknowledged before this call.
     #[doc(hidden)]
     pub async fn ends(&self, log: GroupId) -> Result<Ends, FetchError> {
-        (self.probe(log, ReadMode::Linearizable, Isolation::Uncommitted)).await
+        self.probe(log, ReadMode::Linearizable, Isolation::Uncommitted).await
     }
 
     /// The ends that the leader knows of, without asking its followers. The request starts at once.

@@ -156,7 +156,7 @@ impl Logs for Compacted {
     }
 
     async fn extents(&self, from: u64, size: u32) -> Outcome<Vec<Extent>> {
-        let read = (self.client).read_stored(self.main, ReadRequest::new(from, size));
+        let read = self.client.read_stored(self.main, ReadRequest::new(from, size));
         let page = read.await.map_err(failed)?;
         let extent = |block: &Block<'_>| {
             let (it, fragments) = (block.header(), Fragments::of(block));
@@ -218,7 +218,7 @@ impl Logs for Compacted {
         // A fencing token is for the main log.
         let client = self.client.with_token(0);
         let appended = match client.group(&self.kept_name) == Some(self.kept) {
-            true => (client.append_batch(&self.kept_name, batch.if_end(at))).await,
+            true => client.append_batch(&self.kept_name, batch.if_end(at)).await,
             false => Err(AppendError::NotCommitted(NotCommittedReason::UnknownLog)),
         };
         appended.map(drop).map_err(|error| match error {

@@ -184,10 +184,10 @@ impl Cursor {
 
     /// Completes the next page, if it was fetched ahead.
     async fn take_ahead(&mut self) -> Option<PendingPage> {
-        let ahead = (self.ahead.as_mut()).filter(|_| matches!(self.step, Step::Follow))?;
+        let ahead = self.ahead.as_mut().filter(|_| matches!(self.step, Step::Follow))?;
         let mut page = ahead.take(self.from).await?;
         let request = ReadRequest { from: self.from, ..ahead.request };
-        page.origin = (page.fragments()).map(|_| Box::new((self.log.clone(), request)));
+        page.origin = page.fragments().map(|_| Box::new((self.log.clone(), request)));
         let client = self.client.clone();
         Some(PendingPage::new(async move {
             client.complete(client.isolate(page, request).await?).await

@@ -111,7 +111,7 @@ impl Client {
                     (request.from, cleaned) = (page.from, page.cleaned);
                 }
                 let read = main.take();
-                let result = (read.unwrap_or_else(|| client.read_isolated(id, request))).await;
+                let result = read.unwrap_or_else(|| client.read_isolated(id, request)).await;
                 let result = result.map(|mut page| {
                     page.origin = page.fragments().map(|_| Box::new((log.clone(), request)));
                     page

@@ -225,7 +225,7 @@ impl Client {
             let stability = reply.take_stability(request.isolation);
             let (start, end) = (reply.first_offset.0, reply.end_offset.0);
             // A trim can pass the start of an open transaction.
-            let stable_end = (stability.as_ref()).map_or(end, |it| it.stable_end.max(start));
+            let stable_end = stability.as_ref().map_or(end, |it| it.stable_end.max(start));
             let bounds = Bounds { start, stable_end, end };
             Ok(Page {
                 stability,
@@ -365,7 +365,7 @@ impl Page {
 
     /// The blocks as they are stored, from the one that holds the first record.
     pub fn blocks(&self) -> Result<Vec<Block<'_>>, FetchError> {
-        (self.validate(FetchedBlocks::checked)).map_err(FetchError::BadBlocks)
+        self.validate(FetchedBlocks::checked).map_err(FetchError::BadBlocks)
     }
 
     /// Native records, markers and stored Kafka batches, also aborted ones. Later calls cost nothing.
@@ -434,7 +434,7 @@ impl Page {
         receipt: &mut Receipt,
         found: &mut Resolution,
     ) -> Result<bool, FetchError> {
-        (self.validate(|reply, _, _| receipt.search(reply, found))).map_err(FetchError::BadBlocks)
+        self.validate(|reply, _, _| receipt.search(reply, found)).map_err(FetchError::BadBlocks)
     }
 }
 

@@ -89,7 +89,7 @@ impl Pages {
             _ => page.bounds.end,
         });
         let next = next.unwrap_or(extent.offsets.end);
-        (self.ahead).on_page(clock::now(), page.round_trip(), page.from, extent);
+        self.ahead.on_page(clock::now(), page.round_trip(), page.from, extent);
         self.fill(next);
     }
 
@@ -130,7 +130,7 @@ impl Pages {
             }
             let count = self.ahead.slots.len();
             self.fill(from);
-            if !(self.ahead.slots.iter()).any(|it| matches!(it.fetch, Fetch::Pending(_))) {
+            if !self.ahead.slots.iter().any(|it| matches!(it.fetch, Fetch::Pending(_))) {
                 self.clear();
                 return Poll::Ready(None);
             } else if self.ahead.slots.len() == count {

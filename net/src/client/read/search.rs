@@ -143,7 +143,7 @@ impl Client {
                 continue;
             }
             // Unless the page has a match, such a later second is that of a trimmed record.
-            let is_hidden = (page.reaches(timestamp.saturating_add(1000))?).is_some_and(|it| it.1)
+            let is_hidden = page.reaches(timestamp.saturating_add(1000))?.is_some_and(|it| it.1)
                 || page.time_index(end).is_some();
             let page = match self.complete(page).await {
                 // The next read finds the new start.

@@ -130,7 +130,7 @@ impl Tail {
     /// Offset of the record that comes next.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        (self.fetched.front()).map_or(self.cursor.offset(), |next| next.offset)
+        self.fetched.front().map_or(self.cursor.offset(), |next| next.offset)
     }
 
     /// Waits for the next committed record, retrying transient errors. Cancel safe.

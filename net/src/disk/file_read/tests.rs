@@ -110,7 +110,7 @@ fn a_linked_segment_is_read_as_slices_of_the_rings_buffers() {
         }
         // The large gaps are not read.
         let is_used = |buffer: &&Bytes| {
-            (result.slices.iter()).any(|it| buffer.as_ptr_range().contains(&it.as_ptr()))
+            result.slices.iter().any(|it| buffer.as_ptr_range().contains(&it.as_ptr()))
         };
         assert!(buffers.iter().filter(is_used).map(Bytes::len).sum::<usize>() < 3 << 19);
     }

@@ -218,7 +218,7 @@ fn last(user_data: u64, result: i32) -> RawCompletion {
 fn result_of(returned: isize) -> i32 {
     match returned {
         0.. => i32::try_from(returned).expect("operations move at most 1 GiB"),
-        _ => -(io::Error::last_os_error().raw_os_error()).unwrap_or(libc::EIO),
+        _ => -io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO),
     }
 }
 

@@ -89,7 +89,7 @@ impl Ring {
         slot.is_updating = false;
         if result < 0 {
             slot.file = None;
-            (self.polled).note_refusal(REGISTERED_FILES, result, "writes use descriptors");
+            self.polled.note_refusal(REGISTERED_FILES, result, "writes use descriptors");
         }
     }
 }

@@ -93,7 +93,7 @@ impl Ring {
             return false;
         }
         socket.stop_zero_copy();
-        (self.polled).note_refusal(ZERO_COPY, raw.result, "a connection's sends are copied");
+        self.polled.note_refusal(ZERO_COPY, raw.result, "a connection's sends are copied");
         self.push(id);
         true
     }

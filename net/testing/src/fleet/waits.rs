@@ -20,7 +20,7 @@ fn await_answer<T: Debug + Send, E: Display + Send>(
 ) {
     wait_for_ok(what, || {
         let answer = ask(builder, &question)?.map_err(|it| it.to_string())?;
-        (condition(&answer).then_some(())).ok_or_else(|| format!("{answer:?}"))
+        condition(&answer).then_some(()).ok_or_else(|| format!("{answer:?}"))
     });
 }
 
@@ -36,7 +36,7 @@ impl Fleet {
         for endpoint in self.endpoints() {
             let builder = self.builder_at(vec![endpoint]);
             await_answer(&builder, "all are alive", Client::overview, |it| {
-                (it.members.iter()).all(|it| it.gossip.as_deref() == Some("alive"))
+                it.members.iter().all(|it| it.gossip.as_deref() == Some("alive"))
             });
         }
     }

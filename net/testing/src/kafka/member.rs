@@ -158,7 +158,7 @@ impl Member {
         let response = self.raw.call(7, &request);
         result(response.error_code).unwrap();
         let topics = response.topics.iter();
-        (topics.map(|it| format!("{}={}", it.name.0, it.partitions[0].committed_offset))).collect()
+        topics.map(|it| format!("{}={}", it.name.0, it.partitions[0].committed_offset)).collect()
     }
 
     pub fn delete_offset(&mut self, topic: &str) -> Result<(), Code> {
@@ -179,7 +179,7 @@ pub fn listed(raw: &mut Raw, states: &[&str], types: &[&str]) -> Vec<String> {
         .with_states_filter(states.iter().map(|it| text(it)).collect())
         .with_types_filter(types.iter().map(|it| text(it)).collect());
     let groups = raw.call(5, &request).groups.into_iter();
-    (groups.map(|it| format!("{} {} {}", it.group_id.0, it.group_state, it.group_type))).collect()
+    groups.map(|it| format!("{} {} {}", it.group_id.0, it.group_state, it.group_type)).collect()
 }
 
 /// Joins the group `g` with the protocol of KIP-848, and subscribes to `t`.

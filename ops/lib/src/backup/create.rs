@@ -91,14 +91,14 @@ pub async fn check(
         writable_base(dir)
             .map_err(|it| Failure::new(Exit::Refused, format!("{location}: {it}")))?;
         if !dir.exists() {
-            return (client.catalog().await.map(drop)).map_err(connect::catalog_failure);
+            return client.catalog().await.map(drop).map_err(connect::catalog_failure);
         }
     }
     let store = Store::open(location, false, timeout).await?;
     if bucket_path(location).is_some() {
         store.check_put(&Manifest::path("dry-run")).await?;
     }
-    (previous::check(client, &store, is_full, &mut Vec::new()).await).map(drop)
+    previous::check(client, &store, is_full, &mut Vec::new()).await.map(drop)
 }
 
 /// Takes a backup, which continues the latest one even if that was interrupted.
@@ -144,7 +144,7 @@ pub fn create<'a>(
                     format!("{log} kept being trimmed before the transactions in it were copied");
                 // Among many compacted logs, one is always being cleaned. Another run may hold the lease.
                 if pause.is_none() {
-                    pause = (client.acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL).await).ok();
+                    pause = client.acquire_lease(BACKUP_LEASE, "backup", PAUSE_TTL).await.ok();
                 }
                 continue;
             }
@@ -290,7 +290,7 @@ impl Backup<'_> {
                 Err(Stop::Store(failure)) => return Err(failure),
                 Err(Stop::Fetch(FetchError::Trimmed { .. })) => {}
                 Err(Stop::Fetch(FetchError::UnknownLog)) => {
-                    (self.manifest.logs).retain(|it, _| *it != group && Some(*it) != log.kept);
+                    self.manifest.logs.retain(|it, _| *it != group && Some(*it) != log.kept);
                     return Ok(true);
                 }
                 Err(Stop::Fetch(error)) => {
@@ -380,8 +380,7 @@ impl Backup<'_> {
     /// Starts an upload, and saves the progress if that is due.
     async fn upload(&mut self, name: String, bytes: Vec<u8>) -> Result<(), Failure> {
         let (store, size) = (self.store.clone(), bytes.len());
-        (self.uploads)
-            .push_back((size, tokio::spawn(async move { store.put(&name, bytes).await })));
+        self.uploads.push_back((size, tokio::spawn(async move { store.put(&name, bytes).await })));
         if self.copied_size >= self.progress_due
             || self.now() > self.manifest.written_ms + PROGRESS_PAUSE_MAX_MS
         {

@@ -36,7 +36,7 @@ impl Excluded {
 
     /// The names that match none of these logs.
     pub(super) fn unused(&self, logs: &[String]) -> impl Iterator<Item = &String> {
-        (self.0.iter()).filter(|name| !logs.iter().any(|log| is_named(log, name)))
+        self.0.iter().filter(|name| !logs.iter().any(|log| is_named(log, name)))
     }
 }
 

@@ -168,7 +168,7 @@ async fn find_objects(
         ));
     }
     let is_rival = |name: &&Name| {
-        let at = (copy.links).binary_search_by_key(&name.number, |it| it.number);
+        let at = copy.links.binary_search_by_key(&name.number, |it| it.number);
         at.is_ok_and(|at| copy.links[at].origin == name.origin && copy.links[at].id != name.id)
     };
     if let Some(Name { number, id, .. }) = parsed(&names).iter().find(is_rival) {

@@ -128,11 +128,11 @@ impl<'a> Inventory<'a> {
             Err(Error::Request(failure)) => return Err(failure),
             Err(Error::Damaged(link)) => {
                 let failure =
-                    (self.store).damaged(&object_path(group, &link), "is missing or corrupt");
+                    self.store.damaged(&object_path(group, &link), "is missing or corrupt");
                 copy.damage = Some(failure.cause().into());
             }
         }
-        (self.previous.borrow_mut()).extend(copy.links.windows(2).map(|it| (it[1].id, it[0])));
+        self.previous.borrow_mut().extend(copy.links.windows(2).map(|it| (it[1].id, it[0])));
         Ok(())
     }
 }

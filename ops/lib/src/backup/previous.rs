@@ -42,7 +42,7 @@ pub(super) async fn check(
         format: FORMAT,
         cluster: cluster.name,
         cluster_id: format!("{:032x}", cluster.id.0),
-        written_ms: (names.last().and_then(|it| manifest::time_of(it))).unwrap_or(0),
+        written_ms: names.last().and_then(|it| manifest::time_of(it)).unwrap_or(0),
         ..Manifest::default()
     };
     let (mut parent, mut complete) = (None, None);
@@ -61,7 +61,7 @@ pub(super) async fn check(
                 format!("{store} has the backups of another cluster: {other}, with id {id}");
             return Err(Failure::new(Exit::Refused, cause).fix("use one location for each cluster"));
         }
-        if (earlier.catalog.as_ref()).is_some_and(|it| it.is_foreign(&catalog)) {
+        if earlier.catalog.as_ref().is_some_and(|it| it.is_foreign(&catalog)) {
             let cause = format!("{store} has the backups of another cluster with the same names");
             let fix =
                 "restore them if this cluster replaces that one; otherwise use a new location";

@@ -29,7 +29,7 @@ pub struct Keep {
 
 impl Keep {
     fn is_young(&self, time: u64, now: u64) -> bool {
-        (self.age).is_some_and(|age| Duration::from_millis(now.saturating_sub(time)) <= age)
+        self.age.is_some_and(|age| Duration::from_millis(now.saturating_sub(time)) <= age)
     }
 
     /// The time up to which ages count, with a warning if `now` would have deleted more of these backups.
@@ -88,7 +88,7 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
             let left_out = left_out.get_or_insert_with(|| manifest.left_out.clone());
             left_out.retain(|log| manifest.left_out.contains(log));
             has_whole_backup |= damage.is_none();
-            (it.warnings).extend(damage.map(|cause| format!("backup {name} is damaged: {cause}")));
+            it.warnings.extend(damage.map(|cause| format!("backup {name} is damaged: {cause}")));
         }
         needs.add(&manifest);
     }

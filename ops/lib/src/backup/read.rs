@@ -121,7 +121,7 @@ impl Backup {
         let name = object_path(group, link);
         let bytes = self.store.get_range(&name, 0..link.stored_size()).await?;
         let is_whole = bytes.len() as u64 == link.stored_size();
-        (link.blocks_of(&bytes))
+        link.blocks_of(&bytes)
             .ok_or_else(|| self.lost(group, &name, is_whole, link.first..link.end))
     }
 

@@ -125,7 +125,7 @@ impl Store {
         });
         let failure = begin.await.err().map(|it| self.failure("write to", &it));
         // Not every store has uploads in parts.
-        (failure.filter(|it| it.exit() == Exit::Auth)).map_or(Ok(()), Err)
+        failure.filter(|it| it.exit() == Exit::Auth).map_or(Ok(()), Err)
     }
 
     /// Like `put`, but returns false if the name is taken by other bytes.
@@ -299,7 +299,7 @@ pub(super) fn bucket_path(location: &str) -> Option<&str> {
 /// The path of a local directory. What looks like a remote location is refused, so that the only backup
 /// does not land in a job's working directory.
 pub(super) fn directory(location: &str) -> Result<&str, Failure> {
-    if let Some(path) = (location.strip_prefix("file://")).filter(|it| it.starts_with(['/', '.'])) {
+    if let Some(path) = location.strip_prefix("file://").filter(|it| it.starts_with(['/', '.'])) {
         return Ok(path);
     }
     let (first, rest) = location.split_once('/').unwrap_or((location, ""));

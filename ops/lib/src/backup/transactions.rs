@@ -34,7 +34,7 @@ pub(super) struct Window {
 impl Window {
     /// Whether it has a commit that cannot be placed, because the coordinator runs release 0.1.2.
     pub(super) fn is_uncertain(&self) -> bool {
-        (self.markers.iter()).any(|(_, it)| it.is_commit && it.ticket.position().is_none())
+        self.markers.iter().any(|(_, it)| it.is_commit && it.ticket.position().is_none())
     }
 
     /// Ends the window before the first commit that `coordinator` lacks. Returns the producers whose

@@ -128,7 +128,7 @@ fn literal(first: char, rest: &mut std::str::Chars<'_>) -> Result<Vec<u8>, Strin
         Some('\\') => Some(b'\\'),
         Some('x') => {
             let mut digit = || rest.next()?.to_digit(16);
-            (digit().zip(digit())).map(|(high, low)| (high * 16 + low) as u8)
+            digit().zip(digit()).map(|(high, low)| (high * 16 + low) as u8)
         }
         _ => None,
     };

@@ -46,7 +46,7 @@ impl Cutoff {
 
     /// If this host's clock is ahead of the cluster's, which is in seconds, an age counts from the cluster's.
     pub fn time(self, cluster: Option<u64>) -> i64 {
-        let lead = (self.now.zip(cluster)).map(|(host, it)| host - it.cast_signed() * 1000);
+        let lead = self.now.zip(cluster).map(|(host, it)| host - it.cast_signed() * 1000);
         let Some(lead) = lead.filter(|it| *it > SKEW_MAX_MS as i64) else {
             return self.time;
         };

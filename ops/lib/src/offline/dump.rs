@@ -43,7 +43,7 @@ pub fn print(
         }
         _ => match live_extents(path).filter(|_| file.has_holes()) {
             Some(extents) => Box::new(
-                (extents.into_iter()).flat_map(move |it| extent_lines(&file, it, with_records)),
+                extents.into_iter().flat_map(move |it| extent_lines(&file, it, with_records)),
             ),
             None => {
                 let pieces = FileKind::of(path, &file)?.pieces(file);

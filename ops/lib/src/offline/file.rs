@@ -62,7 +62,8 @@ impl SegmentParts {
         let spans = self.shared.load(&self.reader, segment);
         let spans = spans.map_err(std::io::Error::other)?;
         file.packed = self.packs.packed(segment);
-        file.size = (file.size)
+        file.size = file
+            .size
             .max(file.packed.as_ref().map_or(0, Packed::end))
             .max(spans.last().map_or(0, |span| span.range().end));
         file.spans = Some((spans, self.reader.clone()));
@@ -111,7 +112,7 @@ impl OpenFile {
 
     /// Whether parts of it were freed.
     pub(super) fn has_holes(&self) -> bool {
-        (self.file.metadata()).is_ok_and(|it| 512 * it.blocks() < it.len())
+        self.file.metadata().is_ok_and(|it| 512 * it.blocks() < it.len())
     }
 
     /// Names a missing file that holds blocks of this segment, whose name is given.
@@ -124,7 +125,8 @@ impl OpenFile {
         // A shared file is deleted after its spans are copied into their segments.
         let is_lost = |span: &&Span| {
             matches!(reader.size(Name::Shared(span.file)), Ok(None))
-                && (self.read(span.range().start, SECTOR_SIZE))
+                && self
+                    .read(span.range().start, SECTOR_SIZE)
                     .is_ok_and(|start| start.iter().all(|byte| *byte == 0))
         };
         let file = spans.iter().find(is_lost)?.file;
@@ -161,7 +163,7 @@ impl OpenFile {
     pub(super) fn read_sectors(&self, position: u64, size: usize) -> Bytes {
         let sector = |at| self.read(at, SECTOR_SIZE).unwrap_or(vec![0; SECTOR_SIZE].into());
         let sectors = (position..position + size as u64).step_by(SECTOR_SIZE);
-        (self.read(position, size)).unwrap_or_else(|_| sectors.flat_map(sector).collect())
+        self.read(position, size).unwrap_or_else(|_| sectors.flat_map(sector).collect())
     }
 
     /// The read callback for the scanners of `ringwood-core`.
@@ -180,7 +182,7 @@ pub(super) fn live_extents(path: &Path) -> Option<Vec<Range<u64>>> {
     let (shared, mut spans) = (reader.open().ok()?, SpanList::decode(&table)?.spans);
     spans.retain(|span| {
         matches!(reader.size(Name::Segment(span.segment)), Ok(Some(_)))
-            && (shared.load(&reader, span.segment)).is_ok_and(|it| it.contains(span))
+            && shared.load(&reader, span.segment).is_ok_and(|it| it.contains(span))
     });
     let mut extents = Vec::from_iter(spans.iter().flat_map(|it| it.map.sources()));
     extents.sort_unstable_by_key(|it| it.start);

@@ -43,7 +43,7 @@ pub fn run(dir: &Path) -> Result<(), Failure> {
 
 fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
     let shard = repairer.directory;
-    let returned = (repairer.writer.returned_segments()).map_err(|it| refusal::of_disk(&it))?;
+    let returned = repairer.writer.returned_segments().map_err(|it| refusal::of_disk(&it))?;
     if returned.is_empty() {
         return Ok(());
     }
@@ -53,7 +53,7 @@ fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
         for number in numbers.filter(|it| returned.contains(&(log.group, *it))) {
             let damaged = DamagedSegment { number, is_state_only: false };
             // Without donors, nothing waits.
-            let result = (repairer.repair(&log, damaged, &mut Donors::default())).now_or_never();
+            let result = repairer.repair(&log, damaged, &mut Donors::default()).now_or_never();
             let name = format!("log {}: segment {number}", log.name);
             output::message(match result.expect("no node is asked") {
                 Ok(_) => format!("{name} is complete with the files that were put back"),
@@ -65,7 +65,7 @@ fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
         }
     }
     for segment in returned {
-        (set_aside_segments(&shard.path, segment).iter()).for_each(|it| mark_set_aside(it));
+        set_aside_segments(&shard.path, segment).iter().for_each(|it| mark_set_aside(it));
     }
     Ok(())
 }

@@ -126,7 +126,7 @@ impl Repairer<'_> {
             self.writer.finish_replacements(&shared)?;
             self.writer.mend_segment(log.group, number, 0, &bytes)?;
             let packs = disk::Packs::open(self.writer)?;
-            (self.writer).install_replacement((&packs, &shared), (log.group, number), false)
+            self.writer.install_replacement((&packs, &shared), (log.group, number), false)
         };
         install().map_err(|error| error.to_string())?;
         self.directory.forget_parts();
@@ -144,7 +144,7 @@ impl Repairer<'_> {
         let mut rebuild = Rebuild::new(header, end);
         let (group, number) = (log.group, header.segment);
         let entries = disk::set_aside_segments(&self.directory.path, (group, number));
-        let copies = (entries.iter().rev()).filter_map(|entry| {
+        let copies = entries.iter().rev().filter_map(|entry| {
             let path = entry.join(segment_file(group, number));
             SegmentParts::load(entry).and_then(|it| it.open(&path, (group, number))).ok()
         });

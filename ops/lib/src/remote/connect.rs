@@ -110,7 +110,7 @@ fn connect_failure(error: ConnectError) -> Failure {
     }
     if let ConnectError::Unreachable { faults } = &error
         && let Err(failure) =
-            (faults.iter()).try_for_each(|it| refusal::require_capacity(&it.0, &it.1))
+            faults.iter().try_for_each(|it| refusal::require_capacity(&it.0, &it.1))
     {
         return failure;
     }
@@ -138,7 +138,7 @@ fn connect_failure(error: ConnectError) -> Failure {
 
 /// Refuses a log that the cluster does not have, before anything is sent.
 pub async fn require_log(client: &Client, log: &str) -> Result<(), Failure> {
-    (client.log(log).discover().await).map_err(|it| fetch_failure(log, 0, it))?;
+    client.log(log).discover().await.map_err(|it| fetch_failure(log, 0, it))?;
     require_logs(client, [log])
 }
 
@@ -225,7 +225,7 @@ pub fn merge_reports(client: &Client, reports: Vec<NodeReport>) -> Survey {
     let cluster = Cluster { id: format!("{:032x}", cluster.id.0), name: cluster.name };
     let mut survey = Survey::new(cluster, &logs, &answers);
     // The replicas report where the main log starts, and compaction keeps records below that.
-    for log in (survey.logs.iter_mut()).filter(|it| client.has_kept_log(&it.name)) {
+    for log in survey.logs.iter_mut().filter(|it| client.has_kept_log(&it.name)) {
         log.first_offset = log.first_offset.and(Some(Wide(0)));
     }
     survey
@@ -238,8 +238,7 @@ pub async fn is_any_reachable(client: &Client) -> bool {
 /// Names the nodes that refuse further clients. To a request, a log that one of them leads has no leader.
 pub async fn note_full_nodes(client: &Client) {
     for NodeReport { name, result, .. } in client.status().await {
-        if let Some(fault) =
-            (result.err()).filter(|it| refusal::require_capacity(&name, it).is_err())
+        if let Some(fault) = result.err().filter(|it| refusal::require_capacity(&name, it).is_err())
         {
             output::message(format!("note: {name} is running, but {fault}"));
         }

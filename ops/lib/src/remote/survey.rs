@@ -231,7 +231,7 @@ impl Survey {
     pub fn new(cluster: Cluster, logs: &[(u32, String)], answers: &[Answer]) -> Self {
         let (nodes, logs) = merge::merge(logs, answers);
         let mut health = Health::default();
-        (answers.iter().flat_map(|it| &it.status)).for_each(|it| health.observe_status(it));
+        answers.iter().flat_map(|it| &it.status).for_each(|it| health.observe_status(it));
         let mut survey = Self {
             health,
             schema: "ringwood.status/v1",
@@ -251,7 +251,7 @@ impl Survey {
     pub fn misses_running_node(&self) -> bool {
         let is_heard = |it: &Node| self.health.gossiping.contains(&NodeId(it.id.0));
         let silent = LinkFault::Silent.to_string();
-        (self.nodes.iter()).any(|it| it.error.as_ref() == Some(&silent) && is_heard(it))
+        self.nodes.iter().any(|it| it.error.as_ref() == Some(&silent) && is_heard(it))
     }
 
     pub fn reachable_count(&self) -> usize {

@@ -36,7 +36,7 @@ impl Partitions {
     pub fn grow(&mut self, client: &Client) -> &[String] {
         let known = self.logs.len();
         let names = (known..).map(|index| log_name(&self.topic, index as i32));
-        (self.logs).extend(names.take_while(|log| client.log_id(log).is_some()));
+        self.logs.extend(names.take_while(|log| client.log_id(log).is_some()));
         &self.logs[known..]
     }
 
@@ -103,7 +103,7 @@ pub fn refuse_topics(
     client: &Client,
     names: impl IntoIterator<Item: AsRef<str>>,
 ) -> Result<(), Failure> {
-    let mut unknown = (names.into_iter()).filter(|it| client.log_id(it.as_ref()).is_none());
+    let mut unknown = names.into_iter().filter(|it| client.log_id(it.as_ref()).is_none());
     let Some(Partitions { topic, logs }) =
         unknown.find_map(|it| Partitions::known(client, it.as_ref()))
     else {

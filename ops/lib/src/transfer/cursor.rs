@@ -50,7 +50,7 @@ pub struct Selection {
 
 impl Selection {
     pub fn start(&self) -> Option<Start> {
-        (self.from.or(self.since.map(Start::Time))).or(self.last.map(Start::Last))
+        self.from.or(self.since.map(Start::Time)).or(self.last.map(Start::Last))
     }
 
     pub fn quota(&self) -> Quota {
@@ -87,7 +87,7 @@ impl<'a> Cursor<'a> {
     pub fn new(client: &'a Client, log: &str, uncommitted: bool) -> Self {
         Self {
             client,
-            position: (client.cursor(log, 0, isolation(uncommitted))).skipping_trimmed(),
+            position: client.cursor(log, 0, isolation(uncommitted)).skipping_trimmed(),
             start: Start::Oldest,
         }
     }

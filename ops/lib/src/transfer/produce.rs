@@ -210,7 +210,7 @@ impl Producer<'_> {
     async fn enqueue(&mut self, mut message: Message) -> Result<(), Failure> {
         let number = self.settled + self.pending.len() as u64 + 1;
         let state = "the records before it are stored";
-        (self.options).admit(&self.rules, &mut message, number, state)?;
+        self.options.admit(&self.rules, &mut message, number, state)?;
         let count = self.partitions.logs.len();
         let index = match (self.options.partition, &message.key) {
             (Some(index), _) => index,

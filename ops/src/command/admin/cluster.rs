@@ -143,18 +143,18 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 let started = wait_until(global, async || {
                     let count = count?;
                     // A node's settings are those at the time of connecting.
-                    let client = (connect::open(global).await).unwrap_or_else(|_| client.clone());
+                    let client = connect::open(global).await.unwrap_or_else(|_| client.clone());
                     client.status().await;
                     let lags = client.settings().values().any(|it| it.shard_count < count);
                     lags.then(|| "not all nodes have started the shards".into())
                 });
-                (flags.run_then(&client, change, ask, global, started)).await?;
+                flags.run_then(&client, change, ask, global, started).await?;
             }
             Ok(Exit::Ok)
         }
         Subcommand::Upgrade(flags) => {
             let is_applied = !flags.dry_run;
-            let exit = (flags.run(&client, Change::Upgrade, Ask::OnTerminal, global)).await?;
+            let exit = flags.run(&client, Change::Upgrade, Ask::OnTerminal, global).await?;
             // A leader of an older release has upgraded to the last level that it knows.
             if is_applied
                 && overview(&client)

@@ -93,7 +93,7 @@ impl Amount {
 }
 
 async fn grace(client: &Client) -> Option<(String, u64)> {
-    let overview = (client.unless_silent(LOOKUP_TIMEOUT, client.overview())).await;
+    let overview = client.unless_silent(LOOKUP_TIMEOUT, client.overview()).await;
     Capacity::archive_waiting(&overview.ok()?.ok()?)
 }
 
@@ -118,7 +118,7 @@ async fn add_abandoned(client: &Client, plan: &mut Plan) {
     while let Some((log, start)) = starts.next().await {
         let name = &log.name;
         let Some(start) = start.ok().filter(|_| sizes.contains_key(name)) else {
-            (plan.warnings)
+            plan.warnings
                 .push(format!("{name} could not be read, so its lost offsets are unknown"));
             continue;
         };
@@ -173,7 +173,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
     plan.steps
         .extend(bytes.map(|it| format!("keep {} of each log, in whole segments", show_size(it))));
     if let Some(size @ ..SIZE_LIMIT_USUAL_MIN) = bytes {
-        (plan.warnings).push(format!("the size limit is only {size} bytes; is its unit missing?"));
+        plan.warnings.push(format!("the size limit is only {size} bytes; is its unit missing?"));
     }
 
     // What a log loses and what it has, and whether the ages of its records are unknown.

@@ -59,15 +59,14 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let deadline = Instant::now() + OBSTACLE_WAIT;
             let must_wait = |found: &Survey| {
                 obstacle(found, &node).is_some()
-                    || (found.logs.iter()).any(|it| it.name == log && it.leader.is_none())
+                    || found.logs.iter().any(|it| it.name == log && it.leader.is_none())
             };
             while must_wait(&found) && Instant::now() < deadline {
                 tokio::time::sleep(OBSTACLE_WAIT / 10).await;
                 found = survey(&client).await;
             }
             let leader = check_target(&found, &log, &node)?;
-            if (found.nodes.iter())
-                .any(|it| it.name == node && it.unfit.contains_key("lead_tiered"))
+            if found.nodes.iter().any(|it| it.name == node && it.unfit.contains_key("lead_tiered"))
             {
                 let warning = format!("{node} cannot use the archive, and gives tiered logs away");
                 plan.warnings.push(warning);
@@ -195,7 +194,7 @@ fn a_far_node_without_logs_leaves_the_leaders_even() {
     use ringwood_ops::remote::survey::samples::{led, survey};
     for (round_trip_us, expected) in [(200, 2), (100_000, 0)] {
         let mut it = survey(&led());
-        (it.logs).extend((1..6).flat_map(|_| survey(&led()).logs));
+        it.logs.extend((1..6).flat_map(|_| survey(&led()).logs));
         for (at, log) in it.logs.iter_mut().enumerate() {
             log.leader = Some(format!("node-{}", at % 2 + 1));
         }

@@ -136,13 +136,12 @@ impl Settings {
                 .fix("use 'off' for no limit"));
         }
         let options = self.replicas.into_iter().fold(self.compaction(), LogOptions::replicas);
-        let options =
-            (self.max_record_size).map_or(options, |it| options.max_record_size(Some(it)));
+        let options = self.max_record_size.map_or(options, |it| options.max_record_size(Some(it)));
         let options = self.tier.into_iter().fold(options, LogOptions::tier);
         let options =
-            (self.local_retain_for.into_iter()).fold(options, LogOptions::retain_locally_for);
+            self.local_retain_for.into_iter().fold(options, LogOptions::retain_locally_for);
         let options =
-            (self.local_retain_size.into_iter()).fold(options, LogOptions::retain_local_size);
+            self.local_retain_size.into_iter().fold(options, LogOptions::retain_local_size);
         let options = self.retain_for.into_iter().fold(options, LogOptions::retain_for);
         Ok(self.retain_size.into_iter().fold(options, LogOptions::retain_size))
     }
@@ -190,7 +189,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             let mut plan = client.plan(&change).await.map_err(catalog_failure)?;
             plan.warnings.extend(gaps);
             let done = async { Ok(()) };
-            (flags.commit(&client, change, plan, Ask::Always, global, done)).await
+            flags.commit(&client, change, plan, Ask::Always, global, done).await
         }
         Subcommand::List => list(&overview_with_sizes(&client).await?, global),
         Subcommand::Describe { name } => describe(&client, &name, global).await,
@@ -286,7 +285,7 @@ fn storage_lines(log: &LogView) -> String {
             it.local_start
         )
     });
-    let restoring = (log.is_restoring).then(|| {
+    let restoring = log.is_restoring.then(|| {
         "restoring: clients wait until 'ringwood backup restore-log' has finished\n".into()
     });
     [compaction_line(log), tiering, archived, restoring].into_iter().flatten().collect()
@@ -333,7 +332,7 @@ fn list(overview: &Overview, global: &Global) -> Result<Exit, Failure> {
 /// The oldest is the first. `None` if the leader does not tell, as to a user who may not read the log.
 async fn open_transactions(client: &Client, log: &Log) -> Option<Vec<OpenTransaction>> {
     let id = log.leader.as_ref().and(client.log_id(&log.name))?;
-    let ends = (client.unless_silent(TRANSACTIONS_TIMEOUT, client.recent_ends(id))).await;
+    let ends = client.unless_silent(TRANSACTIONS_TIMEOUT, client.recent_ends(id)).await;
     Some(ends.ok()?.ok()?.open.unwrap_or_default())
 }
 
@@ -391,7 +390,8 @@ async fn describe(client: &Client, name: &str, global: &Global) -> Result<Exit, 
         log.shard,
         log.retention.map_or("-".into(), Retention::text),
         placed.map(storage_lines).unwrap_or_default(),
-        (placed.and_then(|it| it.max_record_size))
+        placed
+            .and_then(|it| it.max_record_size)
             .map_or_else(String::new, |it| format!("max record size: {}\n", show_size(it))),
         placed.map_or("-".into(), replica_count),
         if is_pinned {

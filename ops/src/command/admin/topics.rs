@@ -219,7 +219,7 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         plan.warnings.extend(in_sync_warning(&settings, voters));
         let logs = Vec::from_iter((0..count).map(|index| topic::log_name(name, index)));
         let elected = logs::await_leaders(client, &logs, global);
-        (args.flags.commit(client, change, plan, Ask::Never, global, elected)).await?;
+        args.flags.commit(client, change, plan, Ask::Never, global, elected).await?;
     }
     Ok(Exit::Ok)
 }
@@ -264,7 +264,7 @@ fn keeps_more(log: &LogView, first: &LogView) -> bool {
         let retention = it.retention.unwrap_or_default();
         [retention.seconds, retention.bytes].map(|it| it.unwrap_or(u64::MAX))
     };
-    (limits(log).iter().zip(limits(first))).any(|(own, limit)| *own > limit)
+    limits(log).iter().zip(limits(first)).any(|(own, limit)| *own > limit)
         || first.compaction.is_on() && log.compaction != first.compaction
 }
 

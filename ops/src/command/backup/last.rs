@@ -26,7 +26,7 @@ pub(super) async fn record(client: &Client, cut_ms: u64) {
 
 async fn replace(client: &Client, time: &str) -> Result<(), LeaseError> {
     loop {
-        let old = match (client.acquire_unmanaged_lease(LAST_BACKUP_LEASE, time, TTL_MAX)).await {
+        let old = match client.acquire_unmanaged_lease(LAST_BACKUP_LEASE, time, TTL_MAX).await {
             Err(LeaseError::Refused(LeaseRefusal::Held(old))) => Owner::Token(old.token),
             result => return result.map(drop),
         };

@@ -61,7 +61,7 @@ pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Resul
             }
             Err(failure) => return Err(failure),
         };
-        let size = (manifest.as_ref()).map(|it| it.logs.values().map(|copy| copy.size()).sum());
+        let size = manifest.as_ref().map(|it| it.logs.values().map(|copy| copy.size()).sum());
         let left_out = manifest.map(|it| it.left_out).unwrap_or_default();
         let (state, detail) = match &damage {
             _ if Some(id) == unfinished => ("unfinished", String::new()),

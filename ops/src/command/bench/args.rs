@@ -254,7 +254,7 @@ impl Args {
             );
         }
         let mut seen = BTreeSet::new();
-        if let Some(log) = (self.log.iter()).find(|it| self.subscribers > 0 && !seen.insert(*it)) {
+        if let Some(log) = self.log.iter().find(|it| self.subscribers > 0 && !seen.insert(*it)) {
             let cause =
                 format!("--log names {log} twice, so --subscribers would miscount its records");
             return Err(Failure::new(Exit::Usage, cause).fix("name each log once"));

@@ -162,7 +162,7 @@ async fn check(
     let tally = load.as_ref().map(|(_, measured)| &measured.tally);
     let causes = Causes::new(&before, &after, tally, client_rtt);
     let breakdown = Causes::breakdown(causes.as_ref(), &before, &after, tally);
-    let disks = (after.statuses.iter()).filter_map(|node| disk(&before.statuses, node));
+    let disks = after.statuses.iter().filter_map(|node| disk(&before.statuses, node));
     let disks: Vec<Disk> = disks.collect();
     let run = match (test_log, load) {
         (Some(test_log), Some((plan, measured))) => {

@@ -165,7 +165,7 @@ pub(super) async fn delete(
 ) -> Result<Exit, Failure> {
     let name = &args.group;
     let group = find_idle(groups, name)?.ok_or_else(|| unknown_group(name))?;
-    let rows = (group.partitions.iter()).map(|it| (&*it.topic, it.partition, it.committed, None));
+    let rows = group.partitions.iter().map(|it| (&*it.topic, it.partition, it.committed, None));
     let preview = Preview::new(name, format!("delete consumer group {name:?}"), rows);
     preview.run(client, GroupEdit::Delete, args.flags, global).await
 }

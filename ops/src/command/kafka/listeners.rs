@@ -42,7 +42,9 @@ pub(super) struct Flags {
 }
 
 fn named<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<(String, T), String> {
-    let (name, value) = (text.split_once('=').filter(|it| !it.1.is_empty()))
+    let (name, value) = text
+        .split_once('=')
+        .filter(|it| !it.1.is_empty())
         .ok_or("expected a listener's name, '=' and a value")?;
     let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
     if !(1..=NAME_SIZE_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
@@ -146,7 +148,7 @@ fn check(
 ) -> Result<(), Failure> {
     let (name, advertised) = (&port.name, port.advertised());
     let methods = port.methods.as_deref().unwrap_or_default();
-    let is_wildcard = (advertised.parse::<SocketAddr>()).is_ok_and(|it| it.ip().is_unspecified());
+    let is_wildcard = advertised.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
     let cause = format!("Kafka clients cannot connect to {advertised}");
     let fix = match &**name {
         DEFAULT => "add --kafka-advertise with this machine's HOST:PORT".into(),

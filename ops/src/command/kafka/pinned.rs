@@ -25,7 +25,8 @@ pub(super) fn config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConf
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|it| it.to_string())?.dangerous();
-    Ok((builder.with_custom_certificate_verifier(Arc::new(Pinned { trusted, chains })))
+    Ok(builder
+        .with_custom_certificate_verifier(Arc::new(Pinned { trusted, chains }))
         .with_no_client_auth())
 }
 
@@ -45,7 +46,7 @@ impl ServerCertVerifier for Pinned {
         {
             return Ok(ServerCertVerified::assertion());
         }
-        (self.chains).verify_server_cert(leaf, intermediates, host, ocsp_response, now)
+        self.chains.verify_server_cert(leaf, intermediates, host, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -54,7 +55,7 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.chains).verify_tls12_signature(message, certificate, signature)
+        self.chains.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -63,7 +64,7 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.chains).verify_tls13_signature(message, certificate, signature)
+        self.chains.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -84,7 +84,7 @@ pub(super) fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
 fn leading_widths(heading: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
     let widest_below = |column: usize, limit: usize| {
         let cells = rows.iter().flat_map(|row| row[column].lines()).map(width);
-        (cells.filter(|it| *it < limit)).fold(width(heading[column]), usize::max)
+        cells.filter(|it| *it < limit).fold(width(heading[column]), usize::max)
     };
     let last = heading.len() - 1;
     let words = rows.iter().flat_map(|row| row[last].split_whitespace());

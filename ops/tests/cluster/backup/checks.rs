@@ -16,7 +16,7 @@ fn warnings(fleet: &Fleet, args: &str) -> String {
     let output = feed(&mut fleet.command(&format!("{args} -o json")), b"");
     assert!(output.status.success(), "{args}: {output:?}");
     let all = json(&output)["warnings"].as_array().cloned().unwrap_or_default();
-    let lines = (all.iter()).map(|it| format!("warning: {}\n", it.as_str().unwrap()));
+    let lines = all.iter().map(|it| format!("warning: {}\n", it.as_str().unwrap()));
     assert_eq!(String::from_iter(lines), stderr(&output));
     stderr(&output).replace("warning: ", "")
 }

@@ -356,7 +356,7 @@ fn a_backup_outlasts_outages_stalls_slow_links_and_a_rival_run() {
         is_refused.then_some(Fault::Refuse(400, "InvalidRequest"))
     });
     let unconditional = Mock::start(|request, _| {
-        (request.header("if-none-match")).map(|_| Fault::Refuse(501, "NotImplemented"))
+        request.header("if-none-match").map(|_| Fault::Refuse(501, "NotImplemented"))
     });
     let mut is_first = true;
     let contested = Mock::start(move |request, state| {

@@ -45,7 +45,7 @@ impl Node {
     /// `epoch` is that of the group's member `m`, which must still be valid.
     fn write(&self, round: usize, epoch: i32) {
         for log in ["large", "tiered"] {
-            (self.fleet).feed(&format!("append {log}"), &lines(round..round + 1, LARGE_SIZE));
+            self.fleet.feed(&format!("append {log}"), &lines(round..round + 1, LARGE_SIZE));
         }
         self.fleet.await_eviction("tiered");
 
@@ -127,7 +127,7 @@ fn update_roll_back_upgrade_and_restore(version: &str) {
     node.restart(old);
     node.fleet.set_archive(archive);
     node.fleet.run("log create large --max-record-size 2MiB");
-    (node.fleet).run("log create tiered --max-record-size 2MiB --tier --local-retain-for 0s");
+    node.fleet.run("log create tiered --max-record-size 2MiB --tier --local-retain-for 0s");
     let epoch = node.member().raw.call(1, &join("m")).member_epoch;
     assert!(epoch > 0);
     node.write(0, epoch);

@@ -101,7 +101,7 @@ fn the_upgrade_waits_for_the_last_0_1_4_node_and_then_shuts_that_release_out() {
     let mut serve = command(&old, "serve --spin never");
     let stale = start(serve.arg(copy).stderr(File::create(&log).unwrap()));
     eventually("the old node is refused", || {
-        (fs::read_to_string(&log).unwrap()).contains("speaks wire version 6")
+        fs::read_to_string(&log).unwrap().contains("speaks wire version 6")
     });
     drop(stale);
     fleet.serve("n3", "");

@@ -79,7 +79,7 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
     // The first block of native records is one batch, so it is read once. Further ones are cut.
     raw.create("native", 3, 1, &[]);
     for index in 0..3 {
-        (brokers.fleet).feed(&format!("append native-{index}"), &"x\n".repeat(100));
+        brokers.fleet.feed(&format!("append native-{index}"), &"x\n".repeat(100));
     }
     let counts = consume(&mut raw, &mut fetch("native", &[0; 3], 200));
     if counts[0] < 50 || counts.contains(&0) {
@@ -139,7 +139,7 @@ fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
     for _ in 0..8 {
         raw.produce("t", 0, record(vec![7; 1_000_000]));
     }
-    (brokers.fleet).run("append t-1 --count 2 --size 1000000");
+    brokers.fleet.run("append t-1 --count 2 --size 1000000");
     let stall = |partition, count| {
         let mut request = fetch("t", &[0], 1 << 20);
         request.topics[0].partitions[0].partition = partition;
@@ -180,7 +180,7 @@ fn slow_consumers_of_native_records_delay_no_replay() {
     let brokers = Brokers::start(1, &format!("--http {http}"));
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
-    (brokers.fleet).run("append t-0 --count 800 --size 10000");
+    brokers.fleet.run("append t-0 --count 800 --size 10000");
     let mut request = fetch("t", &[0], 1 << 20);
     let mut slow = Vec::new();
     for _ in 0..150 {
@@ -207,7 +207,7 @@ fn a_replay_passes_consumers_that_were_fast_and_have_filled_the_share() {
     let brokers = Brokers::start(1, &format!("--http {http}"));
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
-    (brokers.fleet).run("append t-0 --count 800 --size 10000");
+    brokers.fleet.run("append t-0 --count 800 --size 10000");
     let mut request = fetch("t", &[0], 1 << 20).with_max_wait_ms(1);
     let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
     let mut slow = Vec::from_iter((0..100).map(connect));
@@ -235,7 +235,7 @@ fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     let mut raw = brokers.connect("n1");
     raw.create("t", 30, 1, &[]);
     for index in 0..30 {
-        (brokers.fleet).run(&format!("append t-{index} --count 4000 --size 250"));
+        brokers.fleet.run(&format!("append t-{index} --count 4000 --size 250"));
     }
     let (mut request, mut count) = (fetch("t", &[0; 30], 64 << 10).with_max_wait_ms(1), 0);
     while count < 120_000 {

@@ -194,7 +194,7 @@ fn a_committed_read_does_not_visit_the_aborts_that_a_long_transaction_spans() {
             let calls = (2..102).map(|producer| {
                 writer.counter += 1;
                 let (token, counter) = (1, writer.counter);
-                (writer.client).transact(log, step, producer, 3, Ticket { token, counter })
+                writer.client.transact(log, step, producer, 3, Ticket { token, counter })
             });
             writer.runtime.block_on(futures_util::future::try_join_all(calls)).unwrap();
         }

@@ -129,7 +129,7 @@ fn large_records_pass_through_every_feature() {
         values(raw, "c", &[0]) == [[Bytes::from(repeated.clone())]]
     });
     eventually("the stub is trimmed", || {
-        (runtime.block_on(client.read_stored(id, ReadRequest::new(2, 1)))).is_err()
+        runtime.block_on(client.read_stored(id, ReadRequest::new(2, 1))).is_err()
     });
     let page = runtime.block_on(client.complete(stub)).unwrap();
     assert!(page.decode::<StoredMessage>().unwrap().0[0].message.value == incompressible.value);

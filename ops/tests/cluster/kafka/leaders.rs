@@ -60,7 +60,7 @@ impl Racks {
 
     fn id(&self, name: &str) -> BrokerId {
         let mut brokers = self.metadata("n1").brokers.into_iter();
-        (brokers.find(|it| it.rack == Some(text(name))).unwrap()).node_id
+        brokers.find(|it| it.rack == Some(text(name))).unwrap().node_id
     }
 
     fn epoch(&self, asked: &str) -> i32 {
@@ -68,7 +68,7 @@ impl Racks {
     }
 
     fn transfer(&self, to: &str) {
-        (self.brokers.fleet).change(&format!("leader transfer t-0 {to}"));
+        self.brokers.fleet.change(&format!("leader transfer t-0 {to}"));
     }
 
     fn fetch(&self, offset: i64, rack: &str) -> FetchRequest {
@@ -212,7 +212,7 @@ fn a_node_in_a_minority_serves_its_own_partitions_and_sends_clients_away() {
     let all = all.with_topics(None);
     raw.create("t", 1, 3, &[]);
     raw.create("own", 1, 1, &[]);
-    let own = (brokers.fleet).column("log describe own-0", "replicas", "node");
+    let own = brokers.fleet.column("log describe own-0", "replicas", "node");
     let mut nodes = NODES;
     nodes.sort_by_key(|it| own[0] != *it);
     let mut raw = brokers.connect(nodes[0]);

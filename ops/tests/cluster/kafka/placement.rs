@@ -35,7 +35,7 @@ pub(crate) fn reassign(raw: &mut Raw, topic: &str, index: i32, to: Option<&[Brok
         ReassignableTopic::default().with_name(text(topic)).with_partitions(vec![partition]);
     let response =
         raw.call(0, &AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]));
-    (response.responses.first()).map_or(response.error_code, |it| it.partitions[0].error_code)
+    response.responses.first().map_or(response.error_code, |it| it.partitions[0].error_code)
 }
 
 /// All replicas of each moving partition, those that it gains, and those that it loses.

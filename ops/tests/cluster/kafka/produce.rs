@@ -93,7 +93,8 @@ fn a_batch_that_fails_for_lack_of_a_leader_is_not_sent_again() {
     raw.create("t", 6, 1, &[]);
     let logs = brokers.fleet.json("log list");
     let logs = logs["logs"].as_array().unwrap().iter();
-    let on_n3 = (logs.filter(|it| it["replicas"][0] == "n3"))
+    let on_n3 = logs
+        .filter(|it| it["replicas"][0] == "n3")
         .filter_map(|it| it["name"].as_str()?.strip_prefix("t-")?.parse().ok());
     // A large batch waits in a task of its own.
     let batches: Vec<(i32, usize)> = Vec::from_iter(on_n3.zip([1, 100_000]));
@@ -194,6 +195,6 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
     let mut raw = brokers.connect("n1");
     let refusal = raw.produce("t", 0, sequenced(0));
     assert_eq!(refusal.error_code, Code::NotLeaderOrFollower.code());
-    (brokers.fleet).run(&format!("backup restore-log {location} t"));
+    brokers.fleet.run(&format!("backup restore-log {location} t"));
     eventually("the batch is stored", || raw.produce("t", 0, sequenced(0)).base_offset == 0);
 }

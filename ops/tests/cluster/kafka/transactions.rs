@@ -197,7 +197,7 @@ impl Producer {
             .with_producer_epoch(self.epoch)
             .with_group_id(text("g"))
             .with_topics(vec![topic]);
-        (brokers.ask(version, &request, |it| it.topics[0].partitions[0].error_code)).map(drop)
+        brokers.ask(version, &request, |it| it.topics[0].partitions[0].error_code).map(drop)
     }
 
     fn end_request(&self, commits: bool) -> EndTxnRequest {
@@ -209,7 +209,7 @@ impl Producer {
     }
 
     fn end(&self, brokers: &Brokers, commits: bool) -> Result<(), Code> {
-        (brokers.ask(3, &self.end_request(commits), |it| it.error_code)).map(drop)
+        brokers.ask(3, &self.end_request(commits), |it| it.error_code).map(drop)
     }
 
     /// What Kafka's `transactions` tool sends, to a node that does not coordinate.

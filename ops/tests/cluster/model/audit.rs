@@ -90,7 +90,7 @@ pub(super) fn check_disks(
     let live_size: u64 = match log.settings().compacts {
         true => offsets.iter().map(|it| log.records[it].size_max).sum(),
         // Aborted records stay.
-        false => (log.records.values()).map(|it| it.size_max).sum(),
+        false => log.records.values().map(|it| it.size_max).sum(),
     };
     let size_max =
         2 * live_size + 2 * if is_compacted { COMPACTED_SEGMENT_SIZE } else { SEGMENT_SIZE };

@@ -37,7 +37,7 @@ impl Cluster {
         let args = format!("--logs fenced --shards {}", mix.shards);
         let init = || Fleet::init_with(&old.clone().unwrap_or_else(binary), NODES.len(), &args);
         let size = (300 + 256 * u64::from(mix.shards)) << 20;
-        let mounted = (mix.full_disks).then(|| Mounted::new(init(), &NODES, size)).flatten();
+        let mounted = mix.full_disks.then(|| Mounted::new(init(), &NODES, size)).flatten();
         mix.full_disks = mounted.is_some();
         Self::of(mounted.unwrap_or_else(|| Mounted::new(init(), &[], 0).unwrap()), brokers, mix.bug)
     }
@@ -98,7 +98,7 @@ impl Cluster {
         if name == "n2" && fleet.binary == current() {
             args += " --read-cache 0 --client-memory 16MiB --memory 1232MiB";
         }
-        let log = (File::options().create(true).append(true)).open(fleet.dir("server.log"));
+        let log = File::options().create(true).append(true).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));
         let view = self.view(name);
         let served = start(self.command(&args).current_dir(view).stderr(log.unwrap()));

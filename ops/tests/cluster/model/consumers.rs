@@ -138,7 +138,7 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
             let request = request.with_isolation_level(1).with_max_wait_ms(100);
             let error_code = |it: &FetchResponse| {
                 let mut codes = it.responses.iter().map(|it| it.partitions[0].error_code);
-                (codes.find(|it| *it != 0 && *it != Code::OffsetOutOfRange.code())).unwrap_or(0)
+                codes.find(|it| *it != 0 && *it != Code::OffsetOutOfRange.code()).unwrap_or(0)
             };
             let topics = broker.call(12, &request, error_code)?.unwrap().responses;
             assert_eq!(topics.len(), LOGS.len());
@@ -260,8 +260,7 @@ impl Member<'_> {
             .with_generation_id_or_member_epoch(self.generation.unwrap())
             .with_member_id(self.id.clone())
             .with_topics(vec![topic]);
-        let result =
-            (self.coordinator).call(7, &request, |it| it.topics[0].partitions[0].error_code);
+        let result = self.coordinator.call(7, &request, |it| it.topics[0].partitions[0].error_code);
         let result = result.inspect_err(|_| self.unanswered.push((log, offset)))?;
         result.map(drop).map_err(|code| {
             self.generation = None;

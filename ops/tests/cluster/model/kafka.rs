@@ -57,7 +57,7 @@ impl<'a> Connection<'a> {
         error_code: impl Fn(&R::Response) -> i16,
     ) -> Result<Result<R::Response, Code>, String> {
         let address = &self.world.brokers[self.broker % self.world.brokers.len()];
-        let raw = (self.raw.take()).map_or_else(|| Raw::try_connect(address, TIMEOUT), Ok);
+        let raw = self.raw.take().map_or_else(|| Raw::try_connect(address, TIMEOUT), Ok);
         let reply = raw.and_then(|mut raw| {
             raw.send(version, request);
             Ok((raw.receive::<R>(version)?, raw))

@@ -227,7 +227,9 @@ impl World {
     /// Records the first failure.
     fn guard(&self, name: &str, work: impl FnOnce()) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-            let text = (panic.downcast_ref::<String>().map(String::as_str))
+            let text = panic
+                .downcast_ref::<String>()
+                .map(String::as_str)
                 .or(panic.downcast_ref::<&str>().copied());
             let time = self.began.elapsed().as_secs_f64();
             let text = format!("{time:6.1} s  {name}: {:.1500}", text.unwrap_or("stopped"));

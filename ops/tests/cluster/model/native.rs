@@ -37,7 +37,7 @@ impl Session {
         let client =
             runtime.block_on(builder.append_timeout(TIMEOUT).request_timeout(TIMEOUT).connect());
         let client = client.map_err(|it| it.to_string())?;
-        (runtime.block_on(client.refresh())).map_err(|it| it.to_string())?;
+        runtime.block_on(client.refresh()).map_err(|it| it.to_string())?;
         Ok(Self { client, era, runtime })
     }
 
@@ -220,7 +220,7 @@ pub(super) fn hold_leases(world: &World, _: Rng) {
                 let token = acquired.map_err(|it| it.to_string())?.token;
                 assert!(token > last, "token {token} follows token {last}");
                 let append = async |token| {
-                    (client.with_token(token).append_batch("fenced", Batch::new([""]))).await
+                    client.with_token(token).append_batch("fenced", Batch::new([""])).await
                 };
                 append(token).await.map_err(|it| it.to_string())?;
                 match append(last.max(1).min(token - 1)).await {

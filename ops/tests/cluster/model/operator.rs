@@ -113,7 +113,7 @@ impl<'a> Operator<'a> {
         }
         self.world.note(format_args!("create {topic} with {settings:?}"));
         for log in logs {
-            (self.world.reference().logs).insert((*log).into(), Log::new(settings));
+            self.world.reference().logs.insert((*log).into(), Log::new(settings));
         }
         let (count, flags) = (logs.len(), settings.flags());
         let segments = format!(
@@ -177,7 +177,7 @@ impl<'a> Operator<'a> {
                 _ => {}
             }
             std::thread::sleep(Duration::from_millis(self.rng.u64(100..600)));
-            if (self.running_backup.as_ref()).is_some_and(JoinHandle::is_finished) {
+            if self.running_backup.as_ref().is_some_and(JoinHandle::is_finished) {
                 self.await_backup();
             }
         }
@@ -357,7 +357,7 @@ impl<'a> Operator<'a> {
     /// The earlier coordinator stays alive. A fault may prevent the move.
     fn move_coordinator(&mut self) {
         let name = self.any_node();
-        (self.world).note(format_args!("move the coordinator to {name}"));
+        self.world.note(format_args!("move the coordinator to {name}"));
         let transfer = format!("leader transfer __kafka_groups {name} --yes --timeout 1s");
         self.cluster.fleet().succeeds(&transfer);
     }

@@ -287,7 +287,8 @@ impl Reference {
         };
         let later = log.by_key[&key].range(offset + 1..);
         let pending = self.pending(name).map(|it| &it.0);
-        let mut replacing = (later.map(|it| &log.records[it].batch))
+        let mut replacing = later
+            .map(|it| &log.records[it].batch)
             .chain(pending.filter(|it| it.records.iter().any(|it| it.key == key)));
         let may_count =
             |it: usize| self.transactions[it].may_commit && !self.transactions[it].is_missed;
@@ -312,11 +313,11 @@ impl Reference {
             let later = Vec::from_iter(later.map(|it| (it.batch.sent_at, it.size_max)));
             let other_size = LOG_OVERHEAD + pending.sum::<u64>();
             let size_at = |time| {
-                other_size + (later.iter().filter(|it| it.0 <= time).map(|it| it.1)).sum::<u64>()
+                other_size + later.iter().filter(|it| it.0 <= time).map(|it| it.1).sum::<u64>()
             };
             let allows = |it: &Period| {
-                (it.settings.age_limit()).is_some_and(|age| it.has_aged(placed.batch.sent_at, age))
-                    || (it.settings.size_limit()).is_some_and(|size| size_at(it.end()) >= size)
+                it.settings.age_limit().is_some_and(|age| it.has_aged(placed.batch.sent_at, age))
+                    || it.settings.size_limit().is_some_and(|size| size_at(it.end()) >= size)
             };
             assert!(
                 log.periods.iter().any(allows),

@@ -50,7 +50,7 @@ fn in_a_hurry(rng: &mut Rng, manual: &[Step]) -> Vec<Step> {
 
 /// The node may refuse to start, or stop later.
 fn start(fleet: &mut Fleet, name: &str) {
-    (fleet.running).retain(|_, node| node.0.try_wait().unwrap().is_none());
+    fleet.running.retain(|_, node| node.0.try_wait().unwrap().is_none());
     if !fleet.running.contains_key(name) {
         let mut serve = fleet.command(&format!("serve {name} --spin never"));
         let (node, mut stdout) = Served::spawn(serve.stderr(Stdio::null()));
@@ -135,7 +135,7 @@ fn a_hurried_recovery_keeps_every_record_of_the_survivors() {
             }
         }
         eventually("one history is left", || {
-            (fleet.running).retain(|_, node| node.0.try_wait().unwrap().is_none());
+            fleet.running.retain(|_, node| node.0.try_wait().unwrap().is_none());
             let members = |name: &String| {
                 let list = format!("member list -o json --endpoints {}", fleet.addresses[name]);
                 // The node may be stopping.
@@ -235,7 +235,7 @@ fn a_table_that_is_put_back_after_a_rebuild_restores_lost_blocks() {
         let oldest = list(&shared).remove(0);
         let files = suffixes.iter().map(|it| (oldest.with_extension(it), fleet.dir(it)));
         let files = Vec::from_iter(files);
-        (files.iter()).for_each(|(place, away)| fs::rename(place, away).unwrap());
+        files.iter().for_each(|(place, away)| fs::rename(place, away).unwrap());
 
         fleet.serve("n1", "");
         eventually("the node has given the blocks up", || {

@@ -153,7 +153,7 @@ fn logins_that_kafka_admits_work_beside_a_listener_with_an_expired_certificate()
     await_log(&fleet, "n1", "listener 'old': its certificate has expired");
     fleet.await_health();
     eventually("the status warns", || {
-        (fleet.json("status")["warnings"].to_string()).contains("a Kafka listener of n1")
+        fleet.json("status")["warnings"].to_string().contains("a Kafka listener of n1")
     });
     let connect = |address, user| Raw::connect_as(address, &fleet.dir("certs"), user);
     let mut admin = connect(&default, "admin");

@@ -125,7 +125,7 @@ impl Provider {
             "HTTP/1.1 {status} \r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {}",
             body.len()
         );
-        (stream.get_mut()).write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+        stream.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes())
     }
 }
 

@@ -285,7 +285,7 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
     other["claim"] = 2.into();
     std::fs::write(names.join("9"), other.to_string()).unwrap();
     let restore = format!("backup restore-log {} a --from-archive --id {folder}", lost.url());
-    for it in (objects(&lost, ".").iter()).filter(|it| it.contains("/0000000000-")) {
+    for it in objects(&lost, ".").iter().filter(|it| it.contains("/0000000000-")) {
         let rival = format!("{}{:016x}", &it[..it.len() - 16], 7);
         std::fs::copy(lost.join(it), lost.join(rival)).unwrap();
     }

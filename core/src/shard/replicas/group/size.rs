@@ -23,7 +23,7 @@ impl Group {
     fn first_index_at(&self, offset: Offset) -> Option<Index> {
         let tail = self.tail();
         let last = offset.0.checked_sub(1).map(Offset);
-        let index = (last.and_then(|it| tail.index_of_offset(it))).unwrap_or(tail.base().index);
+        let index = last.and_then(|it| tail.index_of_offset(it)).unwrap_or(tail.base().index);
         let ends_there = tail.base_at(index).is_some_and(|it| it.next_offset == offset);
         let in_tail = ends_there.then_some(index);
         in_tail.into_iter().chain(self.segments.first_index_at(offset)).min()
@@ -49,7 +49,7 @@ impl Group {
         if index >= tail.base().index {
             return tail.size_between(index, tail.last_index());
         }
-        (self.segments).size_from(|it| it.prev_index.0, index.0, self.segmented.0)
+        self.segments.size_from(|it| it.prev_index.0, index.0, self.segmented.0)
             + tail.size_between(self.segmented, tail.last_index())
     }
 }

@@ -97,7 +97,7 @@ impl Disk {
     /// The shared files, tables and maps, with their sizes.
     pub(crate) fn shared_targets(&self) -> Vec<(Target, usize)> {
         let files = self.shared.iter();
-        (files.map(|(name, file)| (Target::Shared(*name), file.size()))).collect()
+        files.map(|(name, file)| (Target::Shared(*name), file.size())).collect()
     }
 
     pub(crate) fn lose_shared(&mut self, name: Name) {

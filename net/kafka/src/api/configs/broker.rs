@@ -86,7 +86,7 @@ pub(super) fn broker_entries(
 ) -> Result<Vec<Entry>, Error> {
     let (id, it, topology) = (check_own_id(cluster, name)?, options, cluster.topology());
     let port = &user.port;
-    let protocol = (port.server_config(user.security())).map_or("PLAINTEXT", |_| "SSL");
+    let protocol = port.server_config(user.security()).map_or("PLAINTEXT", |_| "SSL");
     let millis = |time: std::time::Duration| time.as_millis().to_string();
     let retention = it.offset_retention;
     let retention = retention.map_or(i32::MAX as u64, |it| it.as_secs().div_ceil(60));

@@ -109,7 +109,7 @@ impl Entry {
     pub(super) fn into_data(self) -> PartitionData {
         // Consumers take their lag from a successful reply, so a partition whose end is unknown must retry.
         let lacks_ends = self.is_readable() && self.offsets.is_none();
-        let error = (self.error).or(lacks_ends.then_some(Code::NotLeaderOrFollower));
+        let error = self.error.or(lacks_ends.then_some(Code::NotLeaderOrFollower));
         let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
         let aborted = self.aborted.into_iter().map(|(first_offset, producer)| {
             AbortedTransaction::default()

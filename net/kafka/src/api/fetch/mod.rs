@@ -165,12 +165,12 @@ impl<'a> Fetcher<'a> {
         }
         let resumes = |it: &Entry| Some(it.group) == response.history.resume_at;
         let first = response.partitions.iter().position(resumes).unwrap_or(0);
-        let is_interrupted = (response.fill(first, request.size_min, deadline, alarm)).await;
+        let is_interrupted = response.fill(first, request.size_min, deadline, alarm).await;
         response.update_ends();
         response.update_history(first);
         let current = user.await_revocations().await;
         if !is_interrupted {
-            (response.history.pace).on_response(Instant::now(), response.size);
+            response.history.pace.on_response(Instant::now(), response.size);
         }
 
         let sources =
@@ -202,8 +202,8 @@ impl<'a> Fetcher<'a> {
         }
         let copied: usize = records.iter().map(|it| it.copied.len()).sum();
         let shared: usize = records.iter().map(Slices::shared_size).sum();
-        (self.counters.copied).fetch_add(copied as u64, Ordering::Relaxed);
-        (self.counters.shared).fetch_add(shared as u64, Ordering::Relaxed);
+        self.counters.copied.fetch_add(copied as u64, Ordering::Relaxed);
+        self.counters.shared.fetch_add(shared as u64, Ordering::Relaxed);
         Fetched { response, records, quiet: Vec::new(), sources, is_interrupted }
     }
 }
@@ -241,7 +241,7 @@ impl Response<'_> {
         mut format: batch::Format,
     ) -> Result<Entry, Code> {
         let (cluster, known) = (self.cluster, position.leader_epoch);
-        let group = (cluster.client().log_id(&log)).ok_or(Code::UnknownTopicOrPartition)?;
+        let group = cluster.client().log_id(&log).ok_or(Code::UnknownTopicOrPartition)?;
         let state = cluster.log_of_group(group).await;
         let mut cut = Ok(None);
         if let Some(state) = &state {
@@ -257,7 +257,7 @@ impl Response<'_> {
             false => Lag::Unknown,
         };
         let mut it = Entry {
-            lag: (self.history.lags.get(&group).copied()).unwrap_or_else(unknown),
+            lag: self.history.lags.get(&group).copied().unwrap_or_else(unknown),
             log,
             group,
             format,
@@ -271,7 +271,7 @@ impl Response<'_> {
             state.filter(|_| it.is_readable() && !self.request.rack.is_empty())
         {
             it.replica =
-                (cluster.replica_in(&self.request.rack, (group, &state), &mut self.view)).await;
+                cluster.replica_in(&self.request.rack, (group, &state), &mut self.view).await;
         }
         Ok(it)
     }
@@ -361,7 +361,7 @@ impl Response<'_> {
     /// Records behind an open transaction end no wait, but they raise the high watermark.
     fn update_ends(&mut self) {
         let (tails, isolation) = (self.cluster.tails(), self.isolation);
-        for it in (self.partitions.iter_mut()).filter(|_| isolation == Isolation::Committed) {
+        for it in self.partitions.iter_mut().filter(|_| isolation == Isolation::Committed) {
             if let Some((end, offsets)) = tails.end(it.source(isolation)).zip(it.offsets.as_mut()) {
                 offsets.end = offsets.end.max(end);
             }
@@ -377,7 +377,7 @@ impl Response<'_> {
         }
         for it in rest.iter().chain(last).filter(|it| it.offsets.is_some()) {
             let has_more = it.has_more(self.isolation);
-            (history.lags).insert(it.group, if has_more { Lag::Behind } else { Lag::AtEnd });
+            history.lags.insert(it.group, if has_more { Lag::Behind } else { Lag::AtEnd });
             history.is_behind |= has_more;
             if has_more && it.records.is_empty() && !it.is_slow {
                 history.resume_at.get_or_insert(it.group);

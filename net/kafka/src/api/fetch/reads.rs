@@ -62,7 +62,7 @@ impl Response<'_> {
     fn room(&self) -> usize {
         let memory_max = (self.memory.available() / MEMORY_DIVISOR).max(self.granted_size);
         let size_max = self.request.size_max.min(self.paced_size());
-        (size_max.saturating_sub(self.size)).min(memory_max.saturating_sub(self.memory_size))
+        size_max.saturating_sub(self.size).min(memory_max.saturating_sub(self.memory_size))
     }
 
     /// Whether it uses the reserve because the line has stood still.
@@ -160,7 +160,7 @@ impl Response<'_> {
         let free = room.saturating_sub(self.coming_size);
         let has_memory = self.granted_size > 0 || self.has_ample_memory();
         // Only the first batch may exceed the limits, but a block above them may hold batches that fit.
-        let remainder = (self.history.remainders).get(it.source(self.isolation), it.next);
+        let remainder = self.history.remainders.get(it.source(self.isolation), it.next);
         let may_be_cut = it.lag == Lag::Behind && self.reads_large_blocks() || remainder.is_some();
         let is_strict =
             it.is_redirected() || !(has_memory && (is_first && self.size == 0 || may_be_cut));
@@ -329,7 +329,7 @@ impl Response<'_> {
                 };
                 is_cut = self.add(at, &kept.0);
                 self.partitions[at].set_offsets(Offsets::of(&ends));
-                (self.history.remainders).advance(source, &kept.0, self.partitions[at].next);
+                self.history.remainders.advance(source, &kept.0, self.partitions[at].next);
             }
             Ok(Either::Right(page)) => {
                 if page.reply_size() > READ_SIZE_MAX.min(it.size_max + HEADERS_SIZE) {
@@ -340,12 +340,7 @@ impl Response<'_> {
                 is_cut = self.add(at, &page);
                 if is_cut {
                     let (it, budget) = (&self.partitions[at], (self.budget, self.owner));
-                    (self.history.remainders).keep(
-                        budget,
-                        it.source(self.isolation),
-                        page,
-                        it.next,
-                    );
+                    self.history.remainders.keep(budget, it.source(self.isolation), page, it.next);
                 }
             }
         }
@@ -424,7 +419,7 @@ impl Response<'_> {
         }
         self.memory_size += it.records.memory_size() - memory_before;
         if !is_cut && it.next >= offsets.readable_end(self.isolation) {
-            (self.cluster.tails()).follow(&it.log, it.source(self.isolation), offsets);
+            self.cluster.tails().follow(&it.log, it.source(self.isolation), offsets);
         }
         self.charge();
         is_cut

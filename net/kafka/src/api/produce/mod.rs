@@ -125,7 +125,8 @@ impl<'a> Producer<'a> {
         self.allows_zstd = request.allows_zstd;
         self.follows_leaders = request.follows_leaders;
         let names_id = request.transactional_id.is_some();
-        self.may_transact = (request.transactional_id)
+        self.may_transact = request
+            .transactional_id
             .is_some_and(|id| user.check_transactional_id(Operation::Write, &id).is_ok());
         let mut submitted = Submitted {
             wants_reply: request.acks != 0,
@@ -210,7 +211,7 @@ impl<'a> Producer<'a> {
                 self.added?;
             }
             // A wait would hold up the producer's other partitions.
-            if (cluster.topology().logs.get(&group)).is_some_and(|it| it.restoring.is_some()) {
+            if cluster.topology().logs.get(&group).is_some_and(|it| it.restoring.is_some()) {
                 let cause = "the partition is being restored";
                 return Err(Error::new(Code::NotLeaderOrFollower, cause));
             }

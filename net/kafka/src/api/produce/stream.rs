@@ -76,7 +76,7 @@ impl Stream {
     }
 
     pub(super) fn on_held(&self, waited: Duration) {
-        (self.failed).update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
+        self.failed.update(|it| it.map(|(sequence, at)| (sequence, at + waited)));
     }
 
     /// Waits until the window has room, and adds its permit to `permits`.
@@ -103,7 +103,7 @@ impl Stream {
         {
             return Ok(widen(producer.sequence, near));
         }
-        let next = (Box::pin(partition.next_sequence(producer)).await).map_err(error_of)?;
+        let next = Box::pin(partition.next_sequence(producer)).await.map_err(error_of)?;
         let next = next.unwrap_or(producer.sequence.into());
         self.near.set(Some((next, Instant::now())));
         Ok(widen(producer.sequence, next))
@@ -125,7 +125,7 @@ impl Stream {
     }
 
     pub(super) fn on_success(&self, sequence: u64) {
-        (self.failed).update(|it| it.filter(|(failed, _)| *failed > sequence));
+        self.failed.update(|it| it.filter(|(failed, _)| *failed > sequence));
     }
 
     /// A gap behind a failed batch closes when the client retries both. Clients treat a gap as fatal

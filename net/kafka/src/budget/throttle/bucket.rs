@@ -94,7 +94,7 @@ impl Buckets {
     ) -> Arc<Bucket> {
         if self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL) {
             // A full bucket equals a new one.
-            (self.all).retain(|_, it| Arc::strong_count(it) > 1 || !lock(&it.level).refill(now));
+            self.all.retain(|_, it| Arc::strong_count(it) > 1 || !lock(&it.level).refill(now));
             self.swept_at = Some(now);
         }
         let rate = quota.bytes_per_second.max(1);

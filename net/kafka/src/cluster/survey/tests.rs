@@ -49,7 +49,7 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
             }
             let hidden = (node, (Instant::now(), BROKEN_LINK_AFTER));
             status.hidden.extend((found == 'h').then_some(hidden));
-            (leases.addresses.entry(DEFAULT.into()).or_default()).insert(node, port.advertised());
+            leases.addresses.entry(DEFAULT.into()).or_default().insert(node, port.advertised());
         }
         status.is_minority = is_up(&status, own) && topology.is_minority(|it| is_up(&status, it));
         // The catalog stands for the groups, which this node leads.

@@ -120,9 +120,9 @@ impl Membership {
     pub(crate) fn growth_by_join(&self, join: &Join) -> usize {
         let before =
             self.id_before(join).map_or(0, |id| id.len() + self.members[id].profile.size());
-        let before = (self.consumers.as_ref()).map_or(before, |it| it.size_of(&join.member));
+        let before = self.consumers.as_ref().map_or(before, |it| it.size_of(&join.member));
         (join.member.len() + join.profile.size()).saturating_sub(before)
-            + (join.protocol_type.len()).saturating_sub(self.protocol_type.len())
+            + join.protocol_type.len().saturating_sub(self.protocol_type.len())
     }
 
     /// How much a sync can add to [`Self::size`].

@@ -31,7 +31,7 @@ struct InitialDelay {
 }
 
 fn partitions(named: &Named) -> impl Iterator<Item = (&str, i32)> {
-    (named.iter()).flat_map(|(topic, indexes)| indexes.iter().map(move |it| (topic.as_str(), *it)))
+    named.iter().flat_map(|(topic, indexes)| indexes.iter().map(move |it| (topic.as_str(), *it)))
 }
 
 impl Membership {
@@ -126,7 +126,8 @@ impl Membership {
     pub(crate) fn elect_protocol(&self) -> String {
         let profiles = || self.members.values().map(|it| &it.profile);
         let leader = self.members.get(&self.leader);
-        let candidates: Vec<&String> = (leader.iter())
+        let candidates: Vec<&String> = leader
+            .iter()
             .flat_map(|it| &it.profile.protocols)
             .map(|it| &it.name)
             .filter(|name| profiles().all(|it| it.metadata(name).is_some()))
@@ -138,7 +139,7 @@ impl Membership {
                 *votes.entry(name).or_default() += 1;
             }
         }
-        let winner = (candidates.into_iter().rev()).max_by_key(|name| votes.get(name));
+        let winner = candidates.into_iter().rev().max_by_key(|name| votes.get(name));
         winner.cloned().unwrap_or_default()
     }
 
@@ -147,7 +148,7 @@ impl Membership {
         let subscriptions = self.members.iter().map(|(id, it)| Subscription {
             member: id.clone(),
             instance: it.profile.instance.clone(),
-            metadata: (it.profile.metadata(&self.protocol).cloned()).unwrap_or_default(),
+            metadata: it.profile.metadata(&self.protocol).cloned().unwrap_or_default(),
         });
         Joined {
             generation: self.generation,

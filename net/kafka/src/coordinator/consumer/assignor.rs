@@ -99,7 +99,7 @@ fn uniform(counts: &BTreeMap<GroupId, i32>, readers: &[Reader<'_>]) -> Vec<Vec<P
             shares.classes.len() - 1
         });
         shares.class_of.push(class);
-        let kept = (reader.target.iter().copied()).filter(|it| {
+        let kept = reader.target.iter().copied().filter(|it| {
             reader.topics.contains(&it.0) && it.1 < counts[&it.0] && taken.insert(*it)
         });
         shares.change(at, |target| target.extend(kept));

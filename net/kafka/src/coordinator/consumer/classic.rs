@@ -33,7 +33,7 @@ fn details_of(profile: &Profile) -> Option<(Details, Named)> {
         session_timeout: profile.session_timeout,
         rebalance_timeout: profile.rebalance_timeout,
         names,
-        protocols: (protocols.map(|it| (it.name.clone(), it.metadata.to_vec()))).collect(),
+        protocols: protocols.map(|it| (it.name.clone(), it.metadata.to_vec())).collect(),
         ..Details::default()
     };
     Some((details, kept))
@@ -101,7 +101,7 @@ impl Membership {
             let (assigned, has_data) = decode_assignment(&member.assignment)?;
             (!has_data || PLAIN_STRATEGIES.contains(&&*self.protocol)).then_some(())?;
             let names = assigned.iter().chain(&kept).map(|it| &it.0);
-            (group.topics).extend(names.filter_map(|it| Some((it.clone(), topics.get(it)?))));
+            group.topics.extend(names.filter_map(|it| Some((it.clone(), topics.get(it)?))));
             let epoch = member.generation.unwrap_or(self.generation);
             let (assigned, kept) = (group.parts_of(&assigned), group.parts_of(&kept));
             let assigned =
@@ -224,7 +224,7 @@ impl Consumers {
 
     fn classic(&self, id: &str, instance: Option<&str>) -> Result<&Consumer, Code> {
         let member = Some(self.identify(id, instance)?);
-        (member.filter(|it| it.details.is_classic())).ok_or(Code::UnknownMemberId)
+        member.filter(|it| it.details.is_classic()).ok_or(Code::UnknownMemberId)
     }
 
     fn hear_classic(&mut self, caller: &Caller, now: Instant) -> Result<(), Code> {

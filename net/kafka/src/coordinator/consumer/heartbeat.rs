@@ -38,7 +38,7 @@ pub(crate) struct Answer {
 
 /// The time between the heartbeats of a member that has its partitions.
 pub(crate) fn heartbeat_interval(session_timeout: Duration, member_count: usize) -> Duration {
-    (INTERVAL.max(INTERVAL_PER_MEMBER * member_count as u32)).min(session_timeout / 3)
+    INTERVAL.max(INTERVAL_PER_MEMBER * member_count as u32).min(session_timeout / 3)
 }
 
 fn check(request: &Heartbeat) -> Result<(), Error> {
@@ -127,7 +127,7 @@ impl Groups {
         }
         let old = group.members.get(id).map(|it| &it.details);
         let details = changed_details(old, request, sender)?;
-        let growth = (details.as_ref()).map_or(0, |it| group.growth(id, it, sender.topics));
+        let growth = details.as_ref().map_or(0, |it| group.growth(id, it, sender.topics));
         // A member is not refused because a new topic matches its pattern.
         let subscribes = request.names.is_some() || request.pattern.is_some();
         if subscribes && !self.has_room(name, user, growth) {
@@ -141,7 +141,7 @@ impl Groups {
                 let result = it.as_consumers(now, |it| it.heartbeat(request, details, sender, now));
                 result.expect("it was upgraded")
             };
-            (groups.change_members(name, now, run)).expect("it was created")
+            groups.change_members(name, now, run).expect("it was created")
         })
     }
 }
@@ -188,7 +188,7 @@ impl Consumers {
             // An earlier member with this id may have had the group's epoch.
             self.advance(id);
         }
-        let waited = (self.computed_at).map_or(usual, |at| now.saturating_duration_since(at));
+        let waited = self.computed_at.map_or(usual, |at| now.saturating_duration_since(at));
         let needs_targets = self.needs_targets;
         let member = self.member(id);
         member.session.hear(now);
@@ -260,7 +260,8 @@ impl Consumers {
         let member = &self.members[&request.member];
         let is_current = request.epoch == member.epoch;
         let is_within = |owned: &BTreeSet<Part>| {
-            (owned.iter())
+            owned
+                .iter()
                 .all(|it| member.assigned.contains_key(it) || member.revoking.contains_key(it))
         };
         let has_missed_reply = (member.confirmed..member.epoch).contains(&request.epoch)

@@ -149,7 +149,7 @@ impl Consumers {
     }
 
     fn edit(&mut self, id: &str) -> &mut Consumer {
-        (self.unsaved.get_mut().get_or_insert_default()).insert(id.into());
+        self.unsaved.get_mut().get_or_insert_default().insert(id.into());
         self.member(id)
     }
 
@@ -170,7 +170,7 @@ impl Consumers {
     fn vacate(&mut self, id: &str) {
         let member = self.edit(id);
         let mut released = std::mem::take(&mut member.revoking);
-        released.extend((member.assigned).extract_if(.., |it, _| !member.target.contains(it)));
+        released.extend(member.assigned.extract_if(.., |it, _| !member.target.contains(it)));
         (member.must_rejoin, member.due_at) = (false, None);
         self.release(&released);
     }
@@ -214,7 +214,7 @@ impl Consumers {
             self.needs_targets = true;
             let member = self.edit(id);
             member.target.retain(|it| !is_left(it));
-            (member.revoking).extend(member.assigned.extract_if(.., |it, _| is_left(it)));
+            member.revoking.extend(member.assigned.extract_if(.., |it, _| is_left(it)));
         }
         has_any
     }
@@ -235,15 +235,14 @@ impl Consumers {
     /// Takes a member one step toward its target. `kept` is what it says that it owns, if it does.
     /// Returns whether its assignment has changed.
     fn reconcile(&mut self, id: &str, kept: Option<&BTreeSet<Part>>) -> bool {
-        let keeps_any = |parts: &Holdings| {
-            (parts.keys()).any(|part| kept.is_none_or(|kept| kept.contains(part)))
-        };
+        let keeps_any =
+            |parts: &Holdings| parts.keys().any(|part| kept.is_none_or(|kept| kept.contains(part)));
         let member = self.member(id);
         if keeps_any(&member.revoking) {
             return false;
         }
         let mut released = std::mem::take(&mut member.revoking);
-        let lost = (member.assigned).extract_if(.., |it, _| !member.target.contains(it));
+        let lost = member.assigned.extract_if(.., |it, _| !member.target.contains(it));
         let lost = Holdings::from_iter(lost);
         let (has_lost, must_revoke) = (!lost.is_empty(), keeps_any(&lost));
         member.due_at = None;
@@ -260,7 +259,7 @@ impl Consumers {
             let epoch = self.advance(id);
             let member = self.member(id);
             member.horizon = member.horizon.filter(|_| !member.assigned.is_empty());
-            (member.assigned).extend(gained.iter().map(|part| (*part, epoch)));
+            member.assigned.extend(gained.iter().map(|part| (*part, epoch)));
             self.owned.extend(&gained);
         }
         has_lost || !gained.is_empty()
@@ -300,7 +299,7 @@ impl Consumers {
         let mut members = Vec::from_iter(&self.members);
         members.sort_by_key(|(_, it)| (it.details.instance.is_none(), &it.details.instance));
         let readers = Vec::from_iter(members.iter().map(|(_, it)| Reader {
-            topics: (it.details.topics().flat_map(|name| self.topic_id(name))).collect(),
+            topics: it.details.topics().flat_map(|name| self.topic_id(name)).collect(),
             target: &it.target,
         }));
         let counts = self.topics.values().map(|it| (it.id, it.count)).collect();

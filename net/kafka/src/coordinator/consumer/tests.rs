@@ -27,7 +27,7 @@ fn assign(assignor: Assignor, counts: &BTreeMap<GroupId, i32>, members: &mut [Me
     let mut given = targets.concat();
     given.sort_unstable();
     let topics = BTreeSet::from_iter(members.iter().flat_map(|it| it.0.clone()));
-    let all = (topics.iter()).flat_map(|id| (0..counts[id]).map(|index| (*id, index)));
+    let all = topics.iter().flat_map(|id| (0..counts[id]).map(|index| (*id, index)));
     assert_eq!(given, Vec::from_iter(all));
     for ((topics, old), new) in members.iter_mut().zip(targets) {
         assert!(new.iter().all(|it| topics.contains(&it.0)));
@@ -54,7 +54,7 @@ fn uniform_moves_only_what_a_new_member_needs() {
             let moved = assign(Assignor::Uniform, &counts, &mut members);
             assert_eq!(moved, expected, "seed {seed}");
             let share = total / members.len();
-            assert!((members.iter()).all(|it| (share..=share + 1).contains(&it.1.len())));
+            assert!(members.iter().all(|it| (share..=share + 1).contains(&it.1.len())));
         }
     }
 }

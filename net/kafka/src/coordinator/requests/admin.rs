@@ -87,7 +87,7 @@ impl Coordinator {
             DeleteGroupsResponse::default().with_results(results.collect())
         };
         let response = self.with(|it| Ok(delete_all(&mut |name| it.delete(name, Instant::now()))));
-        (response.await).unwrap_or_else(|code| delete_all(&mut |_| Err(code)))
+        response.await.unwrap_or_else(|code| delete_all(&mut |_| Err(code)))
     }
 }
 

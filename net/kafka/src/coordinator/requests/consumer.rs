@@ -141,14 +141,16 @@ impl Coordinator {
             let all = names.iter().filter(|name| seen.insert(*name)).map(|name| {
                 let result: Result<DescribedGroup, Error> = describe(groups, name);
                 let (code, message) = status(&result);
-                (result.unwrap_or_default().with_group_id(text(name)))
+                result
+                    .unwrap_or_default()
+                    .with_group_id(text(name))
                     .with_error_code(code)
                     .with_error_message(message)
             });
             ConsumerGroupDescribeResponse::default().with_groups(all.collect())
         };
         let response = self.peek(|groups| describe_all(Ok(groups)));
-        (response.await).unwrap_or_else(|code| describe_all(Err(code)))
+        response.await.unwrap_or_else(|code| describe_all(Err(code)))
     }
 
     /// As in Kafka, the user must be allowed to see all assigned topics.
@@ -196,7 +198,7 @@ impl Coordinator {
             _ => "Ringwood has no share groups; use a consumer group",
         };
         self.log.report(peer, &format!("refused a request: {cause}"));
-        (self.counters.refused_heartbeats).fetch_add(1, Ordering::Relaxed);
+        self.counters.refused_heartbeats.fetch_add(1, Ordering::Relaxed);
         let code = Code::UnsupportedVersion.code();
         if header.version != STREAMS_VERSION {
             let response = ShareGroupHeartbeatResponse::default().with_error_code(code);

@@ -25,7 +25,7 @@ impl Coordinator {
         let follows_leader = self.cluster.topology().level >= Level::V3;
         if follows_leader && self.cluster.client().log_id(KAFKA_GROUPS_LOG).is_none() {
             let create =
-                (self.cluster.client()).create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
+                self.cluster.client().create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
             self.cluster.within(CATALOG_TIMEOUT, create).await;
             self.cluster.refresh().await;
         }

@@ -32,7 +32,7 @@ impl Drop for Joining<'_> {
     fn drop(&mut self) {
         let groups = &mut *self.groups.borrow_mut();
         let member =
-            (groups.by_name.get(self.group)).and_then(|it| it.membership.members.get(self.member));
+            groups.by_name.get(self.group).and_then(|it| it.membership.members.get(self.member));
         if member.is_some_and(|it| it.has_given_up()) {
             let (member, instance) = (self.member.into(), None);
             let _ = groups.leave(self.group, &[Identity { member, instance }], Instant::now());

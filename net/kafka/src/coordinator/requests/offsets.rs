@@ -171,7 +171,7 @@ impl Coordinator {
             let topics = selections.values().flatten().flatten();
             let error_code = std::mem::take(&mut group.error_code);
             let failed = |index| no_offset(index).with_error_code(error_code);
-            group.topics = (topics.map(|(name, all)| fetched_topic(name, all, failed))).collect();
+            group.topics = topics.map(|(name, all)| fetched_topic(name, all, failed)).collect();
         }
         OffsetFetchResponse::default()
             .with_error_code(group.error_code)
@@ -187,7 +187,7 @@ impl Coordinator {
     ) -> Result<Vec<OffsetFetchResponseGroup>, Code> {
         let measure = |groups: &Groups| {
             let readable =
-                (selections.iter()).filter(|(name, _)| user.on_group(Operation::Describe, name));
+                selections.iter().filter(|(name, _)| user.on_group(Operation::Describe, name));
             let size = |(name, selection)| Some(selected_size(groups.offsets(name)?, selection));
             readable.map(|(name, it)| (name.as_str(), it)).filter_map(size).sum()
         };
@@ -269,7 +269,7 @@ impl Coordinator {
             }
         }
         let topics = selection.as_ref().unwrap_or(&readable).iter();
-        (topics.map(|(name, all)| fetched_topic(name, all, |index| read(name, index)))).collect()
+        topics.map(|(name, all)| fetched_topic(name, all, |index| read(name, index))).collect()
     }
 
     pub(super) async fn delete_offsets(
@@ -313,7 +313,7 @@ fn selected_size(offsets: &Offsets, selection: &Selection) -> usize {
         return offsets.size();
     };
     let sizes = topics.iter().flat_map(|(topic, indexes)| {
-        (indexes.iter()).map(|index| offsets.size_of(&Partition::new(topic, *index)))
+        indexes.iter().map(|index| offsets.size_of(&Partition::new(topic, *index)))
     });
     sizes.sum()
 }

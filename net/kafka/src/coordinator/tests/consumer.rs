@@ -82,7 +82,7 @@ impl Rig {
             topics,
             may_read: &|name| name != "w",
         };
-        let result = (self.groups).consumer_heartbeat(&self.user, request, &sender, self.now);
+        let result = self.groups.consumer_heartbeat(&self.user, request, &sender, self.now);
         result.map_err(|it| it.0)
     }
 

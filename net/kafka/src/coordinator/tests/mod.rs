@@ -159,7 +159,7 @@ impl Rig {
     }
 
     fn join(&mut self, join: Join) -> Result<Reply<Joined>, Code> {
-        (self.groups).join(&self.group, &self.user, join, self.initial_delay, self.now)
+        self.groups.join(&self.group, &self.user, join, self.initial_delay, self.now)
     }
 
     /// A leader gives each member its own id as its assignment.
@@ -182,7 +182,7 @@ impl Rig {
 
     fn leave(&mut self, member: &str, instance: Option<&str>) -> Result<(), Code> {
         let (member, instance) = (member.into(), instance.map(String::from));
-        (self.groups).leave(&self.group, &[Identity { member, instance }], self.now)?[0]
+        self.groups.leave(&self.group, &[Identity { member, instance }], self.now)?[0]
     }
 
     /// Commits to the first partitions of `topic`. The empty id is that of a tool.
@@ -194,7 +194,7 @@ impl Rig {
         value: &Committed,
     ) -> Result<(), Code> {
         let commits = (0..count).map(|index| (Partition::new(topic, index), value.clone()));
-        (self.groups).commit(&self.user, &self.caller(member), commits.collect(), self.now)
+        self.groups.commit(&self.user, &self.caller(member), commits.collect(), self.now)
     }
 
     fn offset(&self, topic: &str) -> Option<i64> {
@@ -268,7 +268,7 @@ impl Rig {
             };
             (name.clone(), durable)
         });
-        (groups.filter(|(_, it)| it.generation > 0 || !it.offsets.is_empty())).collect()
+        groups.filter(|(_, it)| it.generation > 0 || !it.offsets.is_empty()).collect()
     }
 }
 

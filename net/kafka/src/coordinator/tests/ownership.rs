@@ -93,7 +93,7 @@ struct World {
 fn parts_of(named: Named) -> Parts {
     let topics = named.into_iter();
     let id = |name: &str| GroupId(u32::from(name.as_bytes()[0] - b's'));
-    (topics.flat_map(|(name, all)| all.into_iter().map(move |it| (id(&name), it)))).collect()
+    topics.flat_map(|(name, all)| all.into_iter().map(move |it| (id(&name), it))).collect()
 }
 
 fn assert_subscribed<'a>(
@@ -158,7 +158,7 @@ impl World {
         }
         // Any join replaces a classic static member, in Kafka too.
         if let Some(name) = instance(&self.clients[at].id).filter(|_| kind != Kind::Consumer) {
-            (self.network).retain(|(_, it)| instance(&it.0).as_ref() != Some(&name));
+            self.network.retain(|(_, it)| instance(&it.0).as_ref() != Some(&name));
         }
     }
 
@@ -417,7 +417,7 @@ impl World {
         for (caller, part) in self.former.extract_if(.., has_moved) {
             let partition = Partition::new(&topic_name(part.0), part.1);
             let result =
-                (group.membership).check_transactional_commit(&caller, [&partition].into_iter());
+                group.membership.check_transactional_commit(&caller, [&partition].into_iter());
             assert!(
                 result.is_err(),
                 "step {}: {caller:?} can commit {part:?} in {group:#?}",
@@ -425,14 +425,14 @@ impl World {
             );
         }
         let client = &self.clients[self.step as usize % self.clients.len()];
-        (self.former).extend(client.reading.last().map(|it| (client.caller(), *it)));
+        self.former.extend(client.reading.last().map(|it| (client.caller(), *it)));
     }
 
     fn is_settled(&self) -> bool {
         let is_wanted =
             |part: &Part| self.clients.iter().any(|it| it.names.contains(&topic_name(part.0)));
         let read = self.clients.iter().flat_map(|it| {
-            (it.reading.iter().copied()).filter(|part| it.names.contains(&topic_name(part.0)))
+            it.reading.iter().copied().filter(|part| it.names.contains(&topic_name(part.0)))
         });
         let is_classic = self.clients.iter().all(|it| it.kind != Kind::Consumer);
         let protocol = if is_classic { "classic" } else { "consumer" };
@@ -476,8 +476,7 @@ fn no_partition_has_two_readers_under_faults() {
             world.advance();
             assert!(world.step < FAULTY_STEPS + 10 * SESSION, "{:#?}", world.rig.membership());
             let group = world.rig.groups.by_name.get("g").map(|it| &it.membership);
-            let is_upgraded =
-                (group.filter(|it| it.has_members())).map(|it| it.consumers.is_some());
+            let is_upgraded = group.filter(|it| it.has_members()).map(|it| it.consumers.is_some());
             if let Some((was, is)) = was_upgraded.zip(is_upgraded) {
                 migrations[usize::from(is)] += u64::from(was != is);
             }

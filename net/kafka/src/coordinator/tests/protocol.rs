@@ -161,7 +161,7 @@ fn a_session_counts_from_the_last_request_unless_the_coordinator_stalls() {
     for (check_ms, result) in [(100, Ok(())), (5000, Err(Code::NonEmptyGroup))] {
         let mut rig = Rig::with_members(&["a"]);
         rig.heartbeat("a").unwrap();
-        (rig.groups).expire_members(rig.now + Duration::from_millis(check_ms));
+        rig.groups.expire_members(rig.now + Duration::from_millis(check_ms));
         let end = rig.now + Duration::from_secs(SESSION_SECONDS);
         assert_eq!(rig.groups.delete("g", end), result);
     }

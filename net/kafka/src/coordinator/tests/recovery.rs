@@ -118,7 +118,7 @@ fn random_request(rig: &mut Rig, random: &mut fastrand::Rng, step: usize) {
         }
         14 => {
             let partition = Partition::new(topic, random.i32(0..3));
-            (rig.groups.delete_offsets(&rig.group, &[partition], rig.now)).map(drop)
+            rig.groups.delete_offsets(&rig.group, &[partition], rig.now).map(drop)
         }
         _ => rig.groups.delete(&rig.group, rig.now),
     };
@@ -187,7 +187,7 @@ fn a_takeover_restarts_a_rebalance_and_at_first_expires_no_member() {
     rig.fail_over();
     // The successor has read the records long before.
     rig.now += Duration::from_secs(10 * REBALANCE_SECONDS);
-    (rig.groups).take_over(rig.now, Duration::from_secs(SESSION_SECONDS + 5));
+    rig.groups.take_over(rig.now, Duration::from_secs(SESSION_SECONDS + 5));
     rig.pass(SESSION_SECONDS + 4);
     assert_eq!(rig.members(), ["a", "b"]);
     rig.heartbeat("a").unwrap();

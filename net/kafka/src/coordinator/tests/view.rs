@@ -34,9 +34,7 @@ fn a_monitor_that_reads_every_record_has_the_offsets_of_the_coordinator() {
             let topic = format!("t{}", log.0);
             match random.u8(..12) {
                 0 => drop(rig.groups.delete(&rig.group, now)),
-                1 => {
-                    drop((rig.groups).delete_offsets(&rig.group, &[Partition::new(&topic, 1)], now))
-                }
+                1 => drop(rig.groups.delete_offsets(&rig.group, &[Partition::new(&topic, 1)], now)),
                 2 => rig.deleted_log = Some(log).filter(|_| random.bool()),
                 3 => rig.pass(random.u64(..5)),
                 4 => rig.fail_over(),

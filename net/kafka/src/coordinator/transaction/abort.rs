@@ -55,7 +55,7 @@ impl Coordinator {
                 topics.push(topic);
             }
             let result = WritableTxnMarkerResult::default().with_topics(topics);
-            (response.markers).push(result.with_producer_id(marker.producer.id.into()));
+            response.markers.push(result.with_producer_id(marker.producer.id.into()));
         }
         response
     }
@@ -86,7 +86,7 @@ impl Coordinator {
         let ended = timeout(ABORT_TIMEOUT, async {
             let lease = self.cluster.client().campaign(ABORT_LEASE, &holder, ABORT_TIMEOUT);
             let _lease = lease.await.map_err(|_| Code::BrokerNotAvailable)?;
-            while (self.open_transactions(topic, index).await?.1).contains(&open) {
+            while self.open_transactions(topic, index).await?.1.contains(&open) {
                 sleep(RETRY_PAUSE).await;
             }
             Ok(())

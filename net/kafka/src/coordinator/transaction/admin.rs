@@ -66,7 +66,7 @@ impl Coordinator {
             Err(Code::NotCoordinator) => Ok(Vec::new()),
             listed => listed,
         };
-        let unknown = (filter.states.iter()).filter(|it| !STATES.contains(&it.as_str()));
+        let unknown = filter.states.iter().filter(|it| !STATES.contains(&it.as_str()));
         ListTransactionsResponse::default()
             .with_error_code(code(&listed))
             .with_unknown_state_filters(unknown.map(|it| text(it)).collect())
@@ -94,12 +94,12 @@ impl Coordinator {
             DescribeTransactionsResponse::default().with_transaction_states(all.collect())
         };
         let response = self.peek(|groups| describe_all(Ok(groups)));
-        (response.await).unwrap_or_else(|code| describe_all(Err(code)))
+        response.await.unwrap_or_else(|code| describe_all(Err(code)))
     }
 
     fn described(&self, user: &User, transaction: &Transaction) -> Described {
         let (topology, mut partitions) = (self.cluster.topology(), Partitions::new());
-        let logs = (transaction.logs.iter()).filter_map(|log| topology.logs.get(log));
+        let logs = transaction.logs.iter().filter_map(|log| topology.logs.get(log));
         for (topic, index) in logs.filter_map(|log| partition_of(&log.name)) {
             if user.on_topic(Operation::Describe, topic) {
                 partitions.entry(topic.into()).or_default().insert(index);

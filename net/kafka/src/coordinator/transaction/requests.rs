@@ -205,7 +205,8 @@ impl Coordinator {
         caller: &Caller,
         topics: ByPartition<Commit>,
     ) -> TxnOffsetCommitResponse {
-        let authorized = (user.check_transactional_id(Operation::Write, &sender.id))
+        let authorized = user
+            .check_transactional_id(Operation::Write, &sender.id)
             .and_then(|()| user.check_group(Operation::Read, &caller.group));
         let commit = async |commits| {
             let add = |it: &mut Groups| {
@@ -257,7 +258,8 @@ impl Coordinator {
         let renewal = renews.then(|| Renewal { new_id: new_producer_id(), origin: self.origin() });
         let end = |it: &mut Groups| match renewal {
             Some(renewal) => it.end_and_renew(sender, commits, renewal, self.now()),
-            None => (it.end_transaction(sender, user.connection, commits, self.now()))
+            None => it
+                .end_transaction(sender, user.connection, commits, self.now())
                 .and(Ok(Producer::NONE)),
         };
         let next = self.transact(&sender.id, end).await;

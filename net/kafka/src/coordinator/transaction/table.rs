@@ -110,7 +110,7 @@ impl Transactions {
         &self,
         now: Millis,
     ) -> impl ExactSizeIterator<Item = Millis> {
-        (self.unfinished.values()).map(move |it| (now - it.started_at.unwrap_or(now)).max(0))
+        self.unfinished.values().map(move |it| (now - it.started_at.unwrap_or(now)).max(0))
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Cow<'_, Transaction>> {
@@ -216,7 +216,7 @@ impl Groups {
             self.raise_order(offsets);
         }
         let table = &mut self.transactions;
-        let old = (table.unfinished.remove(id)).or_else(|| table.finished.remove(id));
+        let old = table.unfinished.remove(id).or_else(|| table.finished.remove(id));
         if let Some(old) = &old {
             table.usage.adjust(&old.owner, old.size(id), 0);
             table.log_count -= old.logs.len();
@@ -269,7 +269,7 @@ impl Groups {
         self.backlog.add_record(record);
         let table = &mut self.transactions;
         table.active.entry(id.into()).or_default().is_storing = true;
-        (table.storing).push_back((self.backlog.added_count(), id.into()));
+        table.storing.push_back((self.backlog.added_count(), id.into()));
         Ok(())
     }
 
@@ -284,7 +284,7 @@ impl Groups {
         if self.transactions.is_storing(id) {
             return Err(WAIT);
         }
-        let old = (self.transactions.get(id)).ok_or(Code::InvalidProducerIdMapping)?;
+        let old = self.transactions.get(id).ok_or(Code::InvalidProducerIdMapping)?;
         let mut new = Transaction::clone(&old);
         let result = request(&mut new);
         if *old != new {
@@ -350,7 +350,7 @@ impl Groups {
             None => Ok(()),
         };
         // The end of the transaction cannot be refused, so the group must have room now.
-        let owner = (self.transactions.get(&sender.id)).and_then(|it| it.owner.clone());
+        let owner = self.transactions.get(&sender.id).and_then(|it| it.owner.clone());
         let none = Offsets::default();
         let growth = self.offsets(&caller.group).unwrap_or(&none).growth(commits);
         let is_member = is_member.and_then(|()| {
@@ -433,7 +433,7 @@ impl Groups {
         if self.transactions.origins.iter().all(|it| *it == origin) {
             return;
         }
-        let others = (self.transactions.after(None)).filter(|(_, it)| it.origin != origin);
+        let others = self.transactions.after(None).filter(|(_, it)| it.origin != origin);
         for id in Vec::from_iter(others.map(|(id, _)| id.to_owned())) {
             let mut it = self.transactions.get(&id).expect("it is listed").into_owned();
             it.retire();
@@ -510,7 +510,7 @@ impl Groups {
             commits.retain(|(partition, it)| current(partition).is_none_or(|old| it.follows(old)));
             self.set_offsets(&group, &transaction.owner, commits, now);
         }
-        (self.backlog).add_record(record::transaction(id, Some(&transaction)));
+        self.backlog.add_record(record::transaction(id, Some(&transaction)));
         self.restore_transaction(id, Some(transaction));
     }
 

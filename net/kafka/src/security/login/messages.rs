@@ -17,9 +17,9 @@ pub(super) fn bearer(message: &[u8]) -> Option<(String, &str)> {
         _ => header.strip_prefix("n,a=")?,
     };
     let mut pairs = pairs.split('\x01');
-    let (scheme, token) = (pairs.find_map(|it| it.strip_prefix("auth="))?).split_once(' ')?;
+    let (scheme, token) = pairs.find_map(|it| it.strip_prefix("auth="))?.split_once(' ')?;
     let acts_as = acts_as.replace("=2C", ",").replace("=3D", "=");
-    (scheme.eq_ignore_ascii_case("bearer")).then_some((acts_as, token.trim_start_matches(' ')))
+    scheme.eq_ignore_ascii_case("bearer").then_some((acts_as, token.trim_start_matches(' ')))
 }
 
 #[cfg(test)]

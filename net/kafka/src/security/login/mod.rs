@@ -247,7 +247,7 @@ impl<'a> Login<'a> {
         let cause = match &self.admitted {
             // As in Kafka, an idle connection stays open, so that its client can still log in again.
             Ok(_) if self.expires_at.is_some_and(|it| it + self.held <= Instant::now()) => {
-                (self.gate.counters.expired_sessions).fetch_add(1, Ordering::Relaxed);
+                self.gate.counters.expired_sessions.fetch_add(1, Ordering::Relaxed);
                 "its token has expired, and it did not log in again"
             }
             Ok((user, _)) => match user.flaw() {
@@ -417,7 +417,7 @@ impl<'a> Login<'a> {
         match &self.admitted {
             // It keeps its `User`, whose number orders its EndTxn requests.
             Ok((user, _)) if matches!(&*user.principal, Principal::User(it) if *it == name) => {
-                (self.gate.counters.renewed_sessions).fetch_add(1, Ordering::Relaxed);
+                self.gate.counters.renewed_sessions.fetch_add(1, Ordering::Relaxed);
             }
             Ok(_) => return Err("a connection cannot change its user".into()),
             Err(_) => {

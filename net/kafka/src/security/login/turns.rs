@@ -36,7 +36,7 @@ impl Turns {
         let mut sources = lock(&self.sources);
         sources.retain(|_, it| it.strong_count() > 0);
         let known = sources.entry(source(peer)).or_default();
-        let queue = (known.upgrade()).unwrap_or_else(|| Arc::new(Semaphore::new(1)));
+        let queue = known.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(1)));
         *known = Arc::downgrade(&queue);
         queue
     }

@@ -61,7 +61,7 @@ impl<'a> Consumer<'a> {
         };
         let told = (!has_session && !is_over_quota).then(|| self.find_implicit(user, &request));
         let (has_session, told) = (has_session || matches!(told, Some(Some(_))), told.flatten());
-        let mut session = (self.session.as_mut().map(|it| &mut it.0)).filter(|_| has_session);
+        let mut session = self.session.as_mut().map(|it| &mut it.0).filter(|_| has_session);
         if is_over_quota || session.is_none() && request.topics.is_empty() {
             fetched.response.session_id = session.map_or(0, |it| it.id());
             return fetched;
@@ -70,7 +70,7 @@ impl<'a> Consumer<'a> {
         let mut records = broker.budget.records.charge(&user.owner, 0);
         let mut named = std::mem::take(&mut request.topics);
         let named_count = told.as_ref().map_or(0, Vec::len);
-        (session.iter().filter_map(|it| it.alarm())).for_each(|it| it.set_waiting(true));
+        session.iter().filter_map(|it| it.alarm()).for_each(|it| it.set_waiting(true));
         for restart_count in 0.. {
             let now = Instant::now();
             let topics = match &mut session {
@@ -106,7 +106,7 @@ impl<'a> Consumer<'a> {
                 break;
             }
         }
-        (session.iter().filter_map(|it| it.alarm())).for_each(|it| it.set_waiting(false));
+        session.iter().filter_map(|it| it.alarm()).for_each(|it| it.set_waiting(false));
         if let Some(told) = told {
             request.topics = named;
             session::complete(&mut fetched, &request, told);
@@ -120,7 +120,7 @@ impl<'a> Consumer<'a> {
     fn find_implicit(&mut self, user: &User, request: &Fetch) -> Option<Vec<Told>> {
         let count: usize = request.topics.iter().map(|it| it.1.len()).sum();
         let waits = request.size_min > 0 && !request.wait.is_zero();
-        let has_real = (self.session.as_ref()).is_some_and(|it| it.0.id() != IMPLICIT);
+        let has_real = self.session.as_ref().is_some_and(|it| it.0.id() != IMPLICIT);
         (count >= IMPLICIT_PARTITION_COUNT_MIN && waits && !has_real).then_some(())?;
         if let Some(told) = self.session.as_mut().and_then(|it| it.0.compare(request)) {
             return Some(told);
@@ -130,7 +130,7 @@ impl<'a> Consumer<'a> {
         let charge = pool.charge(&user.owner, session.memory_size());
         let told = session.compare(request).filter(|_| pool.is_half_free(&user.owner))?;
         self.session = Some((session, charge));
-        (self.broker.counters.implicit_sessions).fetch_add(1, Ordering::Relaxed);
+        self.broker.counters.implicit_sessions.fetch_add(1, Ordering::Relaxed);
         Some(told)
     }
 

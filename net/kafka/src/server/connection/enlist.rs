@@ -72,7 +72,7 @@ impl Enlisted {
             return Ok(());
         };
         let call = Call::AddLogs(Sender { id, producer }, logs.clone()).encode();
-        let result = (broker.cluster.within(CALL_TIMEOUT, broker.call_coordinator(call))).await;
+        let result = broker.cluster.within(CALL_TIMEOUT, broker.call_coordinator(call)).await;
         result.unwrap_or(Err(Code::RequestTimedOut)).map_err(|code| {
             broker.cluster.survey().refresh();
             match code {
@@ -83,7 +83,7 @@ impl Enlisted {
                 code => code,
             }
         })?;
-        (broker.counters.added_partitions).fetch_add(logs.len() as u64, Ordering::Relaxed);
+        broker.counters.added_partitions.fetch_add(logs.len() as u64, Ordering::Relaxed);
         self.logs.extend(logs);
         Ok(())
     }

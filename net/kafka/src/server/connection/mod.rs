@@ -415,7 +415,8 @@ impl Connection<'_> {
                     _window = std::mem::take(&mut submitted.window);
                     let wants_reply = submitted.wants_reply;
                     let mut response = submitted.finish(&broker.cluster, &broker.gaps).await;
-                    (response.node_endpoints)
+                    response
+                        .node_endpoints
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
                     response.throttle_time_ms = metered.map_or(0, |it| {
                         self.broker.throttle.throttle_time(&it, &owner, &header.client)
@@ -525,7 +526,8 @@ impl Connection<'_> {
             response.throttle_time_ms =
                 self.broker.throttle.throttle_time(&metered, &user.owner, &header.client);
         }
-        (response.node_endpoints)
+        response
+            .node_endpoints
             .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
         wire::fetch::encode(header, &response, slices, &quiet)
     }

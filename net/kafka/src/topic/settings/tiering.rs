@@ -62,7 +62,9 @@ pub(super) fn log_options(options: LogOptions, old: &Settings, new: &Settings) -
     let of = |it| is_on(it).then(|| (number(it, LOCAL_BYTES), number(it, LOCAL_MS)));
     match of(new) {
         limits if limits == of(old) => options,
-        Some((bytes, millis)) => (options.tier(true).retain_local_size(bytes))
+        Some((bytes, millis)) => options
+            .tier(true)
+            .retain_local_size(bytes)
             .retain_locally_for(millis.map(Duration::from_millis)),
         None => options.tier(false),
     }

@@ -222,7 +222,8 @@ impl Packs {
             .and_then(|()| spares::rename(&packs, &spare, &name))
             .and_then(|()| sync_directory(&packs.fd, &packs.path));
         if written.is_err() {
-            let removed = (packs.unlink(&spare))
+            let removed = packs
+                .unlink(&spare)
                 .and_then(|()| packs.unlink(&name))
                 .and_then(|()| sync_directory(&packs.fd, &packs.path));
             let fatal = DiskError::io("removing", &path)(Errno::IO);

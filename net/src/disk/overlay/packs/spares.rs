@@ -65,7 +65,8 @@ impl Spares {
             Ok(fd) => fd,
             Err(_) => {
                 packs.unlink(&name)?;
-                (packs.open_at(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL))
+                packs
+                    .open_at(&name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)
                     .map_err(DiskError::io("creating", &packs.path.join(&name)))?
             }
         };

@@ -136,7 +136,7 @@ fn reads_match_a_model_through_overwrites_merges_and_restarts() {
             model.store(writes.into_iter());
             match below(8) {
                 0 | 1 => model.restart(),
-                2 => (model.packs.unpack(&model.directory, (log(0), 0))).unwrap(),
+                2 => model.packs.unpack(&model.directory, (log(0), 0)).unwrap(),
                 _ => {}
             }
             model.check(1 + below(200_000));
@@ -292,6 +292,6 @@ fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
         }
         model.check(usize::MAX);
     }
-    (model.packs.unpack(&model.directory, (log(0), 0))).unwrap();
+    model.packs.unpack(&model.directory, (log(0), 0)).unwrap();
     model.check(usize::MAX);
 }

@@ -96,7 +96,7 @@ impl ReadDisk for SharedReader {
             Ok(found) => Ok(Some(found.len())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             // The file may exist, so it counts as corrupt.
-            Err(error) => (ignore_loss(error).map(|()| Some(0))).map_err(read_error(&path)),
+            Err(error) => ignore_loss(error).map(|()| Some(0)).map_err(read_error(&path)),
         }
     }
 
@@ -148,7 +148,7 @@ impl Directory {
         let opened = self.open_at(&shared_path(Name::Shared(file)), flags);
         match opened.and_then(make_blocking) {
             Ok(fd) => Ok(Some(fd.into())),
-            Err(errno) => (ignore_loss(errno.into()).map(|()| None)).map_err(|it| io_error(&it)),
+            Err(errno) => ignore_loss(errno.into()).map(|()| None).map_err(|it| io_error(&it)),
         }
     }
 }

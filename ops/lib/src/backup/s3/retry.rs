@@ -44,7 +44,7 @@ impl Retry {
         F: Future<Output = Result<T, Error>>,
     {
         let first_limit = || self.first_limit.lock().expect("a panic aborts the process");
-        let limit_max = (self.answer_timeout).saturating_add(Duration::from_secs(size / RATE_MIN));
+        let limit_max = self.answer_timeout.saturating_add(Duration::from_secs(size / RATE_MIN));
         let mut limit = limit_max.min(*first_limit());
         let (mut pause, mut failed_at) = (PAUSE_MIN, None);
         loop {

@@ -52,7 +52,9 @@ pub(super) fn provide(builder: AmazonS3Builder, token: Token) -> Result<AmazonS3
     let copy = copy.map_err(|it| Failure::new(Exit::Internal, it))?;
     let path = format!("/proc/self/fd/{}", copy.as_raw_fd());
     // Each has an effect only with its role or URL.
-    let client = (builder.clone().with_config(Key::WebIdentityTokenFile, &path))
+    let client = builder
+        .clone()
+        .with_config(Key::WebIdentityTokenFile, &path)
         .with_config(Key::ContainerAuthorizationTokenFile, &path)
         .build();
     Ok(builder.with_credentials(Arc::new(Provider {

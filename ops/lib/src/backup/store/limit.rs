@@ -58,8 +58,7 @@ where
         drop(reply);
         request.await;
     });
-    (answer.await)
-        .map_err(|_| Error::other(format!("no answer within {seconds}s; check the mount")))
+    answer.await.map_err(|_| Error::other(format!("no answer within {seconds}s; check the mount")))
 }
 
 pub(in crate::backup) async fn blocking<T: Send + 'static>(

@@ -126,7 +126,7 @@ impl Capacity {
         let members = || overview.members.iter().filter(|it| it.state != MemberState::Joining);
         let racks = Racks::new(members().map(|it| (it.id, it.rack.as_deref().unwrap_or(""))));
         let catalog = Vec::from_iter(members().filter(|it| it.holds_catalog).map(|it| it.id));
-        let is_moving = (overview.operations.iter()).any(|it| it.state == OperationState::Running);
+        let is_moving = overview.operations.iter().any(|it| it.state == OperationState::Running);
         let logs = overview.logs.iter();
         let logs = logs.map(|it| (it.name.as_str(), &it.voters, it.is_assigned));
         let mut alike: BTreeMap<(&str, Vec<&str>), Vec<&str>> = BTreeMap::new();
@@ -152,7 +152,7 @@ impl Capacity {
         }
         for ((fix, racks), names) in alike {
             let (racks, names) = (racks.join(" or "), listed(&names));
-            (self.warnings).push(format!("the loss of rack {racks} would stop {names}; {fix}"));
+            self.warnings.push(format!("the loss of rack {racks} would stop {names}; {fix}"));
         }
     }
 
@@ -160,7 +160,7 @@ impl Capacity {
         let members = overview.members.iter();
         let member_count = members.filter(|it| it.state != MemberState::Joining).count();
         let catalog_count = overview.members.iter().filter(|it| it.holds_catalog).count();
-        let is_idle = (overview.operations.iter()).all(|it| it.state != OperationState::Running);
+        let is_idle = overview.operations.iter().all(|it| it.state != OperationState::Running);
         if (1..3).contains(&catalog_count) && member_count >= 3 && is_idle {
             self.warnings.push(format!(
                 "the catalog has {catalog_count} of 3 replicas; run 'ringwood member balance'"

@@ -46,7 +46,9 @@ fn node(answer: &Answer, index: &Index<'_>) -> Node {
         state: None,
         gossip: gossip::NodeGossip::default(),
         unfit: <_>::default(),
-        is_receiving: (status.iter().flat_map(|it| &it.stages))
+        is_receiving: status
+            .iter()
+            .flat_map(|it| &it.stages)
             .any(|it| it.stage == Status::RECEIVING),
         error: answer.status.as_ref().err().cloned(),
         timeout_us: status.map(|status| status.timeout_ns / 1000),

@@ -29,7 +29,7 @@ pub struct Stalls {
 impl Stalls {
     pub fn of(survey: &Survey) -> Self {
         // A node that receives over a slow link advances only once a whole frame has arrived.
-        let watched = (survey.nodes.iter()).filter(|node| node.reachable && !node.is_receiving);
+        let watched = survey.nodes.iter().filter(|node| node.reachable && !node.is_receiving);
         let up: HashSet<&str> = watched.map(|node| node.name.as_str()).collect();
         let is_up = |name: &str| up.contains(name);
         let mut replicas = BTreeMap::new();
@@ -53,7 +53,7 @@ impl Stalls {
         let names = survey.nodes.iter().map(|it| (NodeId(it.id.0), &it.name));
         let names: HashMap<_, _> = names.collect();
         let name = |node| Some(String::clone(names.get(&node)?));
-        let links = (survey.health.bad_links()).filter_map(|(from, to)| name(from).zip(name(to)));
+        let links = survey.health.bad_links().filter_map(|(from, to)| name(from).zip(name(to)));
         Self { replicas, links: links.collect() }
     }
 
@@ -75,7 +75,7 @@ impl Stalls {
             }
             lag.durable == first.durable
         });
-        (later.replicas).retain(|key, _| !catching_up.contains(&key.0));
+        later.replicas.retain(|key, _| !catching_up.contains(&key.0));
         later.links.retain(|link| self.links.contains(link));
         *self = later;
     }

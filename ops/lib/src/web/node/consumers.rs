@@ -113,7 +113,7 @@ fn largest<T, L>(mut lags: Vec<(T, u64)>, labels: impl Fn(T) -> L) -> Vec<(L, u6
 
 /// `None` if any partition's is unknown.
 fn total_lag<'a>(partitions: impl IntoIterator<Item = &'a PartitionOffset>) -> Option<u64> {
-    (partitions.into_iter()).try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)))
+    partitions.into_iter().try_fold(0, |sum: u64, it| Some(sum.saturating_add(it.lag?)))
 }
 
 /// A group as one user sees it. As on the Kafka port, offsets need `describe` on their topic.
@@ -130,7 +130,7 @@ impl<'a> Visible<'a> {
     }
 
     fn partitions(&self) -> impl Iterator<Item = &'a PartitionOffset> {
-        (self.group.partitions.iter()).filter(|it| self.topics.contains(&it.topic))
+        self.group.partitions.iter().filter(|it| self.topics.contains(&it.topic))
     }
 
     fn row(&self) -> Value {
@@ -153,7 +153,8 @@ pub(super) async fn list(
     Query(listing): Query<Listing>,
 ) -> Reply {
     let groups = context.groups.value().await?;
-    let groups = (groups.iter())
+    let groups = groups
+        .iter()
         .filter(|it| context.shows(&principal, Kind::Group, &it.name))
         .map(|it| Visible::new(&context, &principal, it));
     Ok(Json(listing.select(

@@ -30,7 +30,8 @@ pub(super) async fn list(
     let (leases, security) = (context.leases.value().await?, &context.security);
     Ok(Json(
         listing.select(
-            (leases.iter())
+            leases
+                .iter()
                 .filter(|it| security.allows(&principal, Right::Read, Resource::Lease, &it.name)),
             |&it| [&it.name, &it.holder],
             |it| {

@@ -47,7 +47,7 @@ impl Logs {
     }
 
     fn partitions<'a>(&'a self, topic: &Topic<'_>) -> impl Iterator<Item = Option<&'a Log>> {
-        (topic.partitions.iter()).map(|it| self.by_name.get(&it.name))
+        topic.partitions.iter().map(|it| self.by_name.get(&it.name))
     }
 
     fn topic_row(&self, topic: &Topic<'_>) -> Value {

@@ -171,7 +171,7 @@ impl Context {
 
     /// As on the Kafka port, any grant on a topic or a group shows it, and so does an ACL to describe it.
     fn shows(&self, principal: &Principal, kind: Kind, name: &str) -> bool {
-        (self.security.policy()).permits(principal, Operation::Describe, kind, name)
+        self.security.policy().permits(principal, Operation::Describe, kind, name)
     }
 
     async fn observation(&self) -> Result<NodeObservation, Refusal> {

@@ -84,7 +84,7 @@ pub(super) async fn page(
         return Err((StatusCode::TOO_MANY_REQUESTS, text.into()));
     };
     let client = context.reader.value().await?;
-    let read = (client.unless_stalled(READ_TIMEOUT, Box::pin(read(&client, &selection)))).await;
+    let read = client.unless_stalled(READ_TIMEOUT, Box::pin(read(&client, &selection))).await;
     if !context.security.await_revocations(&principal).await {
         return Err(unavailable("the node is catching up with the catalog"));
     }
@@ -97,7 +97,7 @@ pub(super) async fn page(
 }
 
 fn contains(message: &Message, text: &Finder<'_>) -> bool {
-    let headers = (message.headers.iter()).flat_map(|(name, value)| value.iter().chain([name]));
+    let headers = message.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
     let mut parts = message.key.iter().chain(&message.value).chain(headers);
     parts.any(|it| text.find(it).is_some())
 }
@@ -118,18 +118,18 @@ async fn read(client: &Client, selection: &Selection) -> Result<Value, FetchErro
     let show = |it: &StoredMessage| shown::record(it.offset, &it.message, size_max);
     let text = selection.text.as_deref().map(Finder::new);
     let is_wanted = |StoredMessage { message, .. }: &StoredMessage| {
-        (selection.key.as_ref()).is_none_or(|it| message.key.as_deref() == Some(it.as_bytes()))
+        selection.key.as_ref().is_none_or(|it| message.key.as_deref() == Some(it.as_bytes()))
             && text.as_ref().is_none_or(|it| contains(message, it))
     };
     let (log, count) = ((log.as_str(), id), RECORD_COUNT_MAX);
     let Scan { records, offsets } = if let Some(offset) = selection.offset {
         let offsets = clamp(offset)..clamp(offset.saturating_add(1));
-        (client.first_records(log, offsets, 1, FETCH_SIZE, is_wanted, show)).await?
+        client.first_records(log, offsets, 1, FETCH_SIZE, is_wanted, show).await?
     } else if let Some(from) = selection.from.or(found) {
-        (client.first_records(log, clamp(from)..end, count, FETCH_SIZE, is_wanted, show)).await?
+        client.first_records(log, clamp(from)..end, count, FETCH_SIZE, is_wanted, show).await?
     } else {
         let offsets = selection.follow.map_or(first, clamp)..selection.before.map_or(end, clamp);
-        (client.last_records(log, offsets, count, FETCH_SIZE, is_wanted, show)).await?
+        client.last_records(log, offsets, count, FETCH_SIZE, is_wanted, show).await?
     };
     Ok(json!({
         "log_id": id.0,

@@ -60,7 +60,7 @@ impl<T> Remote<T> {
                     return Session { client, remote: self, idle_timeout, started_at: None };
                 }
                 Err(error) => {
-                    (self.0).set(Err(format!("cannot reach the node: {error}")), RETRY_PAUSE)
+                    self.0.set(Err(format!("cannot reach the node: {error}")), RETRY_PAUSE)
                 }
             }
         }

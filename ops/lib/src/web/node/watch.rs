@@ -72,7 +72,7 @@ impl Watch {
         self.sample(now, &survey);
         self.report_stalls(now, &mut survey);
         let is_reached = |id| survey.nodes.iter().any(|it| it.reachable && it.id.0 == id);
-        if (context.topology.borrow()).is_minority(|id| is_reached(id.0)) {
+        if context.topology.borrow().is_minority(|id| is_reached(id.0)) {
             let reason = "this page's node reaches no majority; the others may be working";
             survey.reasons.insert(0, reason.into());
         }

@@ -56,7 +56,7 @@ fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before(
     let second = other_than(&first);
     let transfer = format!("leader transfer __kafka_groups {second} --yes");
     eventually("both successors are ready", || {
-        (NAMES.iter()).all(|it| **it == first || read(it, "standby") > 400_000.0)
+        NAMES.iter().all(|it| **it == first || read(it, "standby") > 400_000.0)
     });
     brokers.fleet.run(&transfer);
     await_coordinator(&brokers, |name| name == second);
@@ -66,7 +66,7 @@ fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before(
     assert_eq!(roles, [0.0, 1.0]);
 
     // Balancing moves the other log.
-    (brokers.fleet).run(&format!("leader transfer t-0 {second} --yes"));
+    brokers.fleet.run(&format!("leader transfer t-0 {second} --yes"));
     brokers.fleet.change("leader balance");
     assert_eq!(leader(&brokers), second);
 
@@ -75,7 +75,7 @@ fn the_coordinator_follows_the_leader_of_its_log_and_has_read_the_groups_before(
     brokers.fleet.kill(second);
     let third = await_coordinator(&brokers, |_| true);
     assert_eq!(third, leader(&brokers));
-    let found = (brokers.connect(&first)).call(3, &FindCoordinatorRequest::default());
+    let found = brokers.connect(&first).call(3, &FindCoordinatorRequest::default());
     let address = format!("{}:{}", found.host, found.port);
     assert_eq!(address, brokers.addresses[&third]);
     member.raw = brokers.connect(&third);

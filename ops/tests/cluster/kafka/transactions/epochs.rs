@@ -91,7 +91,7 @@ fn a_producer_gets_a_new_id_when_its_epochs_run_out_in_either_protocol() {
     let token = tokens.last().unwrap().as_str().unwrap();
     let records = brokers.fleet.run("read __kafka_groups");
     let records = records.replace("\"epoch\":0", "\"epoch\":32766");
-    (brokers.fleet).feed(&format!("append __kafka_groups --fence {token}"), &records);
+    brokers.fleet.feed(&format!("append __kafka_groups --fence {token}"), &records);
     brokers.restart_all();
 
     new.write(&brokers, "n1", "last").unwrap();

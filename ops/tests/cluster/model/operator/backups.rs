@@ -104,7 +104,7 @@ impl Operator<'_> {
                 });
             }
         }
-        (self.world.reference().checked).append(&mut lock(&reference).checked);
+        self.world.reference().checked.append(&mut lock(&reference).checked);
         self.world.count(Count::Drills);
     }
 

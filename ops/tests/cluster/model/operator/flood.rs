@@ -70,5 +70,5 @@ fn span_count(nodes: &[PathBuf], groups: &BTreeSet<u64>) -> usize {
     let tables = files.filter(|it| it.path().extension().is_some_and(|it| it == "table"));
     let lists = tables.filter_map(|it| SpanList::decode(&std::fs::read(it.path()).ok()?));
     let spans = lists.flat_map(|list| list.spans);
-    (spans.filter(|span| groups.contains(&span.segment.0.0.into()))).count()
+    spans.filter(|span| groups.contains(&span.segment.0.0.into())).count()
 }

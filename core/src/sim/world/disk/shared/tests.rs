@@ -151,7 +151,7 @@ impl Model {
     }
 
     fn covered(&self) -> Covered {
-        (self.segments.iter().map(|it| (*it.0, it.1.len() as u64))).collect()
+        self.segments.iter().map(|it| (*it.0, it.1.len() as u64)).collect()
     }
 
     /// The lists that stay damaged.

@@ -92,14 +92,14 @@ impl World {
                 });
                 let data = PartitionData::default().with_partition_index(index);
                 let data = data.with_error_code(self.errors[at]);
-                (response.partitions).push(data.with_high_watermark(self.ends[at]));
+                response.partitions.push(data.with_high_watermark(self.ends[at]));
             }
             fetched.response.responses.push(response);
         }
         self.session.filter(&mut fetched, |source, next, alarm, number| {
             let at = source.log.0 as usize;
             let is_at_end = next >= self.ends[at] as u64;
-            (self.parked).extend(is_at_end.then(|| (at, Rc::clone(alarm), number)));
+            self.parked.extend(is_at_end.then(|| (at, Rc::clone(alarm), number)));
             is_at_end
         });
         assert_eq!(fetched.response.session_id, 7);

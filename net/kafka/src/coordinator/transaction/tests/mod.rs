@@ -56,10 +56,10 @@ fn commits(offset: i64) -> BTreeMap<Partition, Committed> {
 
 /// What a stable OffsetFetch returns. A group starts at 0.
 fn stable_offset(groups: &Groups, group: &str) -> Result<i64, Code> {
-    if (groups.transactions.pending_offsets()).any(|(name, _)| name == group) {
+    if groups.transactions.pending_offsets().any(|(name, _)| name == group) {
         return Err(Code::UnstableOffsetCommit);
     }
-    Ok((groups.offsets(group)).map_or(0, |it| it.all()[&input()].offset))
+    Ok(groups.offsets(group).map_or(0, |it| it.all()[&input()].offset))
 }
 
 /// The state of a new coordinator.

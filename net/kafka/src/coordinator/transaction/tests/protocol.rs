@@ -159,7 +159,7 @@ fn a_transaction_in_the_last_epoch_ends_under_its_own_producer_id_also_after_a_t
     let mut rig = Rig::new();
     let old = rig.at_last_epoch("a");
     rig.add(&old, 1).unwrap();
-    let new = (rig.groups).end_and_renew(&old, true, renewal(77), rig.now);
+    let new = rig.groups.end_and_renew(&old, true, renewal(77), rig.now);
     assert_eq!(new, Ok(Producer { id: 77, epoch: 0 }));
     rig.write();
     rig.groups = load(&rig.log);
@@ -314,7 +314,7 @@ fn idle_ids_expire_and_do_so_sooner_when_memory_is_short() {
     let refused = rig.add_offsets(&open, &commits(8));
     assert_eq!(refused, Err(Code::InvalidCommitOffsetSize));
     assert!(rig.init("apart", None).is_ok());
-    (rig.groups.transactions.usage).adjust(&None, 0, GROUP_STATE_MAX);
+    rig.groups.transactions.usage.adjust(&None, 0, GROUP_STATE_MAX);
     assert_eq!(rig.init("new", None).err(), Some(Code::PolicyViolation));
     rig.groups.transactions.usage.limit = 0;
     assert_eq!(rig.add(&open, 3), Err(Code::PolicyViolation));

@@ -218,7 +218,7 @@ impl World {
             3..5 => self.run_client(),
             _ if self.messages.is_empty() => {}
             _ => {
-                let message = (self.messages).swap_remove(self.random.usize(..self.messages.len()));
+                let message = self.messages.swap_remove(self.random.usize(..self.messages.len()));
                 self.deliver(message);
             }
         }
@@ -246,7 +246,7 @@ impl World {
             self.logs[0].is_deleted = true;
         }
         if !self.delayed.is_empty() && self.random.u8(..40) == 0 {
-            let message = (self.delayed).swap_remove(self.random.usize(..self.delayed.len()));
+            let message = self.delayed.swap_remove(self.random.usize(..self.delayed.len()));
             self.deliver(message);
         }
     }
@@ -366,44 +366,43 @@ impl World {
         let Some(Coordinator { groups, .. }) = self.coordinators.get_mut(&call.coordinator) else {
             return self.send(Message::Reply(call, Err(Code::NotCoordinator)));
         };
-        let reply = match &call.request {
-            Request::Init(expected) => {
-                (groups.init_producer(&sender.id, &init(*expected, new_id), now)).map(|it| (it, 0))
-            }
-            Request::FetchOffset => {
-                stable_offset(groups, &sender.id).map(|it| (sender.producer, it))
-            }
-            Request::Add(logs) => {
-                done(groups.add_to_transaction(sender, Some(connection), logs, now))
-            }
-            Request::AddAndProduce(log) => {
-                let added = groups.add_to_transaction(sender, None, &[*log].into(), now);
-                if added.is_ok() {
-                    let request = Request::Produce(*log);
-                    return self.send(Message::Call(Call { request, ..call }));
+        let reply =
+            match &call.request {
+                Request::Init(expected) => groups
+                    .init_producer(&sender.id, &init(*expected, new_id), now)
+                    .map(|it| (it, 0)),
+                Request::FetchOffset => {
+                    stable_offset(groups, &sender.id).map(|it| (sender.producer, it))
                 }
-                done(added)
-            }
-            Request::CommitOffset(offset) => {
-                let (caller, commits) = (outsider(&sender.id), commits(*offset));
-                let begun = match speaks_890 {
-                    true => groups.add_to_transaction(sender, None, &BTreeSet::new(), now),
-                    false => Ok(()),
-                };
-                done(
-                    begun.and_then(|()| {
+                Request::Add(logs) => {
+                    done(groups.add_to_transaction(sender, Some(connection), logs, now))
+                }
+                Request::AddAndProduce(log) => {
+                    let added = groups.add_to_transaction(sender, None, &[*log].into(), now);
+                    if added.is_ok() {
+                        let request = Request::Produce(*log);
+                        return self.send(Message::Call(Call { request, ..call }));
+                    }
+                    done(added)
+                }
+                Request::CommitOffset(offset) => {
+                    let (caller, commits) = (outsider(&sender.id), commits(*offset));
+                    let begun = match speaks_890 {
+                        true => groups.add_to_transaction(sender, None, &BTreeSet::new(), now),
+                        false => Ok(()),
+                    };
+                    done(begun.and_then(|()| {
                         groups.add_transaction_offsets(sender, &caller, &commits, now)
-                    }),
-                )
-            }
-            Request::End(commits) if speaks_890 => {
-                (groups.end_and_renew(sender, *commits, renewal(new_id), now)).map(|it| (it, 0))
-            }
-            Request::End(commits) => {
-                done(groups.end_transaction(sender, connection, *commits, now))
-            }
-            Request::Produce(_) => unreachable!(),
-        };
+                    }))
+                }
+                Request::End(commits) if speaks_890 => {
+                    groups.end_and_renew(sender, *commits, renewal(new_id), now).map(|it| (it, 0))
+                }
+                Request::End(commits) => {
+                    done(groups.end_transaction(sender, connection, *commits, now))
+                }
+                Request::Produce(_) => unreachable!(),
+            };
         match (&call.request, reply) {
             (_, Err(WAIT)) if self.random.u8(..16) > 0 => self.messages.push(Message::Call(call)),
             (_, Err(WAIT)) | (Request::Add(_), Ok(_)) => self.send(Message::Reply(call, reply)),
@@ -501,10 +500,10 @@ impl World {
             let added = (0..random.u8(..3)).map(|_| GroupId(random.u32(..LOG_COUNT as u32)));
             let added = &BTreeSet::from_iter(added) - &logs;
             if client.speaks_890 {
-                (client.plan).extend(added.iter().copied().map(Request::AddAndProduce));
+                client.plan.extend(added.iter().copied().map(Request::AddAndProduce));
             } else {
                 client.plan.push(Request::Add(added.clone()));
-                (client.plan).extend(added.iter().copied().map(Request::Produce));
+                client.plan.extend(added.iter().copied().map(Request::Produce));
             }
             logs.extend(added);
         }
