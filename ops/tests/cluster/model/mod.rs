@@ -33,6 +33,8 @@ use self::operator::Operator;
 use self::reference::Reference;
 use crate::compat::NEWEST;
 
+/// The releases from which a seed can upgrade. The gate's seed draws the first.
+const UPGRADED_RELEASES: [&str; 5] = [NEWEST, "0.1.2", "0.1.4", "0.1.3", "0.1.5"];
 /// How long the operator acts at random in one seed.
 const DURATION: Duration = Duration::from_secs(20);
 /// How long a client waits for one reply.
@@ -134,7 +136,7 @@ impl Mix {
             disaster: odds(50) && backups,
             recreations: odds(50),
             member_changes: odds(30),
-            upgrade: odds(25).then_some([NEWEST, "0.1.2", "0.1.4", "0.1.3"][seed as usize % 4]),
+            upgrade: odds(25).then_some(UPGRADED_RELEASES[seed as usize % UPGRADED_RELEASES.len()]),
             kills: odds(70),
             pauses: odds(50),
             full_disks: odds(30),
