@@ -24,7 +24,7 @@ PACKAGES = {
     "ops/": "ringwood",
 }
 # Files that only the linters or a campaign read.
-UNTESTED = r"bench/(compare/|[^/]*\.(py|sh)$)|net/fuzz/|docs/|[A-Z]+(\.md)?$|\.gitignore|\.ci/campaigns\.tsv"
+UNTESTED = r"bench/(compare/|[^/]*\.(py|sh)$)|net/fuzz/|docs/|[A-Z]+(\.md)?$|\.gitignore|\.ci/\w+\.tsv"
 # The pages that tests read, and the place of those tests.
 PAGES = {
     "README.md": "ops/tests/smoke",

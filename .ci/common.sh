@@ -60,6 +60,12 @@ install_s3_server() {
     fi
 }
 
+# Installs a Cargo subcommand. Optimising it would take longer than running it.
+install_cargo_tool() {
+    cargo "$1" --version 2>/dev/null ||
+        env CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off cargo install "cargo-$1" --locked
+}
+
 # Takes PROGRAM:PACKAGE pairs and installs the Debian packages whose program is missing.
 install_missing() {
     local pair missing=() sudo=()

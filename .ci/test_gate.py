@@ -8,6 +8,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import instructions
+import mutants
 from campaigns import TABLE, stalest
 from changed import ESSENTIAL, PAGES, STAGES, select
 from inventory import ROOT, Command, Target, problems
@@ -206,6 +208,49 @@ class Campaigns(Sandbox):
         self.assertEqual(run("0"), (["207"], head, "407"))
         (clone / "edit").touch()
         self.assertEqual(run("0"), (["407"], head, "407"))
+
+
+class Instructions(unittest.TestCase):
+    ROWS = (instructions.Row("a, leader", 1000, "first"), instructions.Row("a, follower", 500, "first"))
+
+    def counts(self, leader, follower):
+        roles = {"leader": leader, "follower": follower, "client": 7}
+        return instructions.parse("".join(f"a, {role}: {count} instructions and\n" for role, count in roles.items()))
+
+    def test_only_a_rise_above_three_percent_fails(self):
+        self.assertEqual(instructions.problems(self.ROWS, self.counts(1030, 100)), [])
+        [problem] = instructions.problems(self.ROWS, self.counts(1031, 500))
+        self.assertIn("a, leader: 1031 instructions are 3.1% above", problem)
+
+    def test_each_count_needs_a_row_with_a_reason(self):
+        self.assertEqual(len(instructions.problems(self.ROWS, {"b, leader": 1})), 3)
+        [problem] = instructions.problems([instructions.Row("a, leader", 1, " ")], {"a, leader": 1})
+        self.assertIn("no reason", problem)
+
+    def test_a_reason_does_not_cover_the_small_rise_of_another_count(self):
+        rows = instructions.updated(self.ROWS, self.counts(1030, 600), "a new\tindex")
+        self.assertEqual(rows, [self.ROWS[0], instructions.Row("a, follower", 600, "a new index")])
+
+
+class Mutants(Sandbox):
+    def test_only_product_code_is_mutated(self):
+        paths = ["net/kafka/src/lib.rs", "core/src/sim/mod.rs", "core/src/client/tests/mod.rs", "net/testing/src/lib.rs"]
+        self.assertEqual([mutants.is_product(path) for path in paths], [True, False, False, False])
+
+    def test_a_test_is_related_by_its_module(self):
+        words = mutants.subject_words(["core/src/raft/mod.rs", "core/tests/it/shard/trims.rs"])
+        tests = ["raft::scripts::all", "shard::trim::tests::one", "shard::reads::raft"]
+        self.assertEqual([mutants.is_related(test, words) for test in tests], [True, True, False])
+
+    def test_a_run_tells_a_failure_from_a_timeout(self):
+        (self.home / "sample.rs").write_text(SAMPLE)
+        self.assertEqual(self.call("rustc", "--test", "sample.rs", cwd=self.home).returncode, 0)
+        for tests, seconds, expected in [
+            (["fla"], 60, mutants.Run(passed_count=1)),
+            (["flaky"], 60, mutants.Run(has_failed=True, failed_test="flaky")),
+            (["slow"], 0.1, mutants.Run(has_timed_out=True)),
+        ]:
+            self.assertEqual(mutants.run_tests(str(self.home / "sample"), tests, self.home, seconds), expected)
 
 
 class Inventory(unittest.TestCase):
