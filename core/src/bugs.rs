@@ -241,6 +241,12 @@ UncommittedFenceIgnored,
     CacheServesTrimmed,
     /// Once a log's slabs are reused, a lookup finds the blocks of the next log.
     CacheServesOtherLog,
+    /// A Kafka batch counts as a retry by its sequence and its number of records alone.
+    ReusedSequenceAcknowledged,
+    /// A listener forwards a batch whose producer has left.
+    AbandonedBatchForwarded,
+    /// A listener acknowledges a batch directly behind one that its producer has to send again.
+    AcknowledgedBehindFailure,
 }
 
 #[cfg(feature = "bugs")]

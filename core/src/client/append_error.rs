@@ -59,6 +59,18 @@ pub enum AppendError {
     /// The log has as many open transactions as it may.
     #[doc(hidden)]
     TooManyTransactions,
+    /// A Kafka batch with other bytes is committed under the sequence. It may still have the same records.
+    #[doc(hidden)]
+    OtherBytes {
+        /// The offset of that batch.
+        offset: u64,
+    },
+    /// The append was relayed for a Kafka producer that no longer waits for it.
+    #[doc(hidden)]
+    Abandoned {
+        /// An attempt has got no answer.
+        may_be_stored: bool,
+    },
     /// The batch has no record.
     EmptyBatch,
     /// The batch has too many bytes or records for one append.
@@ -88,6 +100,7 @@ impl AppendError {
             Reason::TooManyTransactions => Self::TooManyTransactions,
             Reason::NoTransaction => Self::NoTransaction,
             Reason::InTransaction => Self::InTransaction,
+            Reason::OtherBytes => Self::OtherBytes { offset: detail },
             Reason::Continue => return None,
         })
     }
@@ -95,7 +108,7 @@ impl AppendError {
     /// Whether the refusal also rules out earlier attempts that got no answer.
     pub(super) fn is_final(&self, if_end: Option<u64>) -> bool {
         match *self {
-            Self::StaleToken { .. } => true,
+            Self::StaleToken { .. } | Self::OtherBytes { .. } => true,
             Self::EndMismatch { end_offset } => Some(end_offset) > if_end,
             _ => false,
         }
@@ -105,7 +118,7 @@ impl AppendError {
     /// other error they are not stored and never will be.
     #[must_use]
     pub fn may_be_stored(&self) -> bool {
-        matches!(self, Self::Unknown(_))
+        matches!(self, Self::Unknown(_) | Self::Abandoned { may_be_stored: true })
     }
 
     /// The nearest outcome of a plain append.
@@ -124,13 +137,16 @@ impl AppendError {
             | Self::Denied => NotCommittedReason::Fenced,
             Self::TooManyTransactions => NotCommittedReason::Overloaded,
             Self::SequenceGap { .. } | Self::UnknownProducer => NotCommittedReason::SequenceGap,
-            Self::SequenceTooOld | Self::SequenceConflict => NotCommittedReason::WindowPassed,
+            Self::SequenceTooOld | Self::SequenceConflict | Self::OtherBytes { .. } => {
+                NotCommittedReason::WindowPassed
+            }
             Self::NotUpgraded | Self::EmptyBatch => NotCommittedReason::Malformed,
             Self::BatchTooLarge | Self::KeyTooLarge | Self::HeadersTooLarge => {
                 NotCommittedReason::RecordTooLarge
             }
             Self::NotCommitted(reason) => reason,
-            Self::Unknown(_) => return None,
+            Self::Abandoned { may_be_stored: false } => NotCommittedReason::NotLeader,
+            Self::Unknown(_) | Self::Abandoned { may_be_stored: true } => return None,
         })
     }
 }
@@ -193,6 +209,15 @@ impl fmt::Display for AppendError {
             Self::TooManyTransactions => {
                 write!(f, "a log has at most {LOG_TRANSACTION_COUNT_MAX} open transactions")
             }
+            Self::OtherBytes { offset } => {
+                write!(f, "the batch at offset {offset} has this sequence, and other bytes")
+            }
+            Self::Abandoned { may_be_stored: false } => {
+                f.write_str("the batch was not forwarded, because its producer may have given up")
+            }
+            Self::Abandoned { may_be_stored: true } => f.write_str(
+                "the batch may be stored; it was not sent again, because its producer may have given up",
+            ),
             Self::EmptyBatch => f.write_str("the batch has no record"),
             Self::BatchTooLarge => write!(
                 f,

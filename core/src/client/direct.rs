@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 
 use super::produce::{Advice, RETRY_AFTER_MAX, RETRY_AFTER_MIN};
-use super::records::{Expiry, Waiting};
+use super::records::Waiting;
+use super::relay::Relay;
 use super::rpc::{Purpose, Rpc};
-use super::sealed::{AppendResult, Reply, Sealed};
+use super::sealed::{AppendResult, Reply, Sealed, Submission};
 use super::{AppendError, Effects, Outcome};
 use crate::frame::code::NotCommittedReason as Reason;
 use crate::frame::v2::append::Conditions;
@@ -36,6 +37,10 @@ pub struct Options {
     pub sequencing: Sequencing,
     /// It is added to the client's append timeout. Appends end in order, so a later one may wait as long.
     pub extra_time: Nanos,
+    /// Set if the records are appended for a Kafka producer.
+    pub relay: Option<Relay>,
+    /// With `relay`: the term in which the client's own node has last been seen to lead the log, or 0.
+    pub own_term: Term,
 }
 
 #[derive(Debug, Default)]
@@ -200,13 +205,32 @@ impl Direct {
         }
     }
 
-    pub(super) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
-        let error = AppendError::NotCommitted(self.last_reason.unwrap_or(Reason::NotLeader));
-        self.fail_while(|it| expiry.of(it.since, it.extra_time) <= now, error, effects);
+    /// Ends the requests that `is_barred` selects, except those in flight.
+    pub(super) fn end_barred(
+        &mut self,
+        is_barred: impl Fn(&Waiting) -> bool,
+        effects: &mut Effects,
+    ) {
+        for sealed in &mut self.list {
+            if sealed.is_unsent_and(&is_barred) {
+                sealed.abandon(effects);
+            }
+        }
+        self.pop_resolved();
     }
 
-    pub(super) fn next_timer(&self, now: Nanos, expiry: Expiry) -> Option<Nanos> {
-        let expiry = self.list.front().map(|it| expiry.of(it.since, it.extra_time))?;
+    /// All submissions without an outcome.
+    pub(super) fn submissions(&mut self) -> impl Iterator<Item = Submission<'_>> {
+        self.list.iter_mut().flat_map(Sealed::submissions)
+    }
+
+    pub(super) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
+        let error = AppendError::NotCommitted(self.last_reason.unwrap_or(Reason::NotLeader));
+        self.fail_while(|it| it.since.after(timeout).after(it.extra_time) <= now, error, effects);
+    }
+
+    pub(super) fn next_timer(&self, now: Nanos, timeout: Nanos) -> Option<Nanos> {
+        let expiry = self.list.front().map(|it| it.since.after(timeout).after(it.extra_time))?;
         Some(if self.resend_at > now { expiry.min(self.resend_at) } else { expiry })
     }
 

@@ -2,10 +2,12 @@
 //!
 //! Pending requests are sent to the leader. While the leader is unknown or silent, other nodes are probed.
 
+mod reach;
+
+use self::reach::Relayed;
 use super::direct::Direct;
 use super::effects::Effects;
 use super::produce::{Advice, Identity, Producer};
-use super::records::Expiry;
 use super::requests::{AskError, Requests};
 use super::retry::{Jitter, RoleReport, Route};
 use super::rpc::{Purpose, Rpc};
@@ -59,8 +61,7 @@ pub(super) struct Log {
     pub(super) wants_room: bool,
     /// It is in the client's `gathering`.
     pub(super) is_gathering: bool,
-    /// See [`Expiry`].
-    pub(super) abandoned_below: Nanos,
+    relayed: Relayed,
 }
 
 impl Log {
@@ -77,7 +78,7 @@ impl Log {
             armed: None,
             wants_room: false,
             is_gathering: false,
-            abandoned_below: Nanos(0),
+            relayed: Relayed::default(),
         }
     }
 
@@ -95,6 +96,9 @@ impl Log {
     pub(super) fn drive(&mut self, now: Nanos, cx: &mut Context<'_>) -> Option<Nanos> {
         if !self.is_idle() {
             self.expire(now, cx);
+        }
+        if self.relayed.has_narrowed {
+            self.end_beyond_reach(now, cx);
         }
         if self.is_idle() {
             self.route.stop_probing();
@@ -136,23 +140,18 @@ impl Log {
             self.maybe_probe(now, connection, cx);
             next = self.route.next_probe();
         }
-        next = earlier(next, self.producer.expires_at(self.expiry(cx)));
+        next = earlier(next, self.producer.expires_at(cx.append_timeout));
         next = earlier(next, self.producer.resumes_at(now));
-        next = earlier(next, self.direct.next_timer(now, self.expiry(cx)));
+        next = earlier(next, self.direct.next_timer(now, cx.append_timeout));
         earlier(next, self.requests.next_timer(now)).filter(|_| !self.is_idle())
     }
 
-    fn expiry(&self, cx: &Context<'_>) -> Expiry {
-        Expiry { timeout: cx.append_timeout, abandoned_below: self.abandoned_below }
-    }
-
     fn expire(&mut self, now: Nanos, cx: &mut Context<'_>) {
-        let expiry = self.expiry(cx);
-        self.producer.expire(now, expiry, cx.effects);
+        self.producer.expire(now, cx.append_timeout, cx.effects);
         if self.direct.is_idle() && self.requests.is_empty() {
             return;
         }
-        self.direct.expire(now, expiry, cx.effects);
+        self.direct.expire(now, cx.append_timeout, cx.effects);
         let reason = if !cx.session.has_open() {
             AskError::Unreachable
         } else if self.route.leader().is_none() {

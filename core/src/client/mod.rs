@@ -33,6 +33,8 @@ mod produce;
 mod read_ahead;
 mod receipt;
 mod records;
+#[doc(hidden)]
+pub mod relay;
 mod replies;
 mod requests;
 mod retry;
@@ -84,10 +86,11 @@ use crate::frame::assembler::TagPolicy;
 use crate::frame::v2::{self, Settings};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use log::{Context, Log};
+use relay::PauseWatch;
 use requests::RequestKind;
 use retry::Jitter;
 use rpc::Rpc;
-use session::{SILENCE_MAX, Session};
+use session::Session;
 use survey::Survey;
 
 /// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
@@ -113,6 +116,7 @@ pub struct Client {
     /// Logs that lacked room while the client was busy.
     gathering: VecDeque<GroupId>,
     surveys: Vec<Survey>,
+    pauses: Option<PauseWatch>,
     stopped: bool,
     stops_on_failure: bool,
 }
@@ -143,6 +147,7 @@ impl Client {
             changed: VecDeque::new(),
             gathering: VecDeque::new(),
             surveys: Vec::new(),
+            pauses: None,
             stopped: false,
             stops_on_failure: false,
         }
@@ -321,9 +326,9 @@ impl Client {
     /// When `step` must next be called if no input arrives.
     #[must_use]
     pub fn deadline(&self) -> Option<Nanos> {
-        let silent = self.rpc.oldest_awaiting().map(|at| at.after(SILENCE_MAX));
-        let next = earlier(silent, self.timers.peek().map(|it| it.0.0));
+        let next = earlier(self.rpc.next_silent_at(), self.timers.peek().map(|it| it.0.0));
         let next = earlier(next, self.session.next_timer());
+        let next = earlier(next, self.pauses.as_ref().map(PauseWatch::deadline));
         earlier(next, self.surveys.iter().map(Survey::deadline).min())
     }
 
@@ -335,6 +340,7 @@ impl Client {
     pub fn step(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
         assert!(now >= self.now, "time goes backwards");
         self.now = now;
+        self.notice_pause(now);
         if std::mem::take(&mut self.session.identity.needs_check) {
             while let Some((foreign, fault)) = self.session.foreign_connection() {
                 self.close(now, foreign, fault, effects);
@@ -355,7 +361,7 @@ impl Client {
         if self.session.cluster().is_none() {
             self.release_welcomes(now, effects);
         }
-        while let Some(silent) = self.rpc.silent(now, SILENCE_MAX) {
+        while let Some(silent) = self.rpc.silent(now) {
             self.close(now, silent, LinkFault::Silent, effects);
         }
         while let Some(Reverse((at, group))) = self.timers.peek().copied()
@@ -451,6 +457,7 @@ impl Client {
     // ---- logs and their timers
 
     fn drive(&mut self, now: Nanos, group: GroupId, effects: &mut Effects) {
+        self.notice_pause(now);
         let Some(log) = self.logs.get_mut(&group) else {
             return;
         };
@@ -541,6 +548,7 @@ impl Client {
             log.armed = None;
         }
         self.timers.clear();
+        self.pauses = None;
         for mut survey in self.surveys.drain(..) {
             survey.end(&self.session, effects);
         }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use super::claim::Claim;
 use super::effects::Effects;
-use super::records::{Expiry, Waiting};
+use super::records::Waiting;
 use super::rpc::{Purpose, Rpc};
 use super::sealed::{AppendId, Parts, Sealed};
 use super::{AppendError, Sequencing};
@@ -253,7 +253,7 @@ impl Producer {
         {
             return false;
         }
-        let Some(&Waiting { since, conditions, extra_time, .. }) = self.queue.front() else {
+        let Some(&Waiting { since, conditions, extra_time, relay, .. }) = self.queue.front() else {
             return false;
         };
         let (mut size, mut count) = (0, 0);
@@ -265,6 +265,7 @@ impl Producer {
                 && count + records.record_count() as usize <= APPEND_RECORD_COUNT_MAX
                 && waiting.since.since(since) <= AGE_SPREAD_MAX
                 && (waiting.conditions, waiting.extra_time) == (conditions, extra_time)
+                && waiting.relay == relay
                 && conditions.is_mergeable();
             if !parts.is_empty() && !fits {
                 break;
@@ -305,10 +306,10 @@ impl Producer {
     }
 
     /// When the oldest append times out.
-    pub(super) fn expires_at(&self, expiry: Expiry) -> Option<Nanos> {
+    pub(super) fn expires_at(&self, timeout: Nanos) -> Option<Nanos> {
         let oldest = self.window.front().map(|it| (it.since, it.extra_time));
         let oldest = oldest.or_else(|| self.queue.front().map(|it| (it.since, it.extra_time)));
-        oldest.map(|(since, extra_time)| expiry.of(since, extra_time))
+        oldest.map(|(since, extra_time)| since.after(timeout).after(extra_time))
     }
 
     /// When the backoff ends, if appends are waiting for it.

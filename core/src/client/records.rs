@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::Message;
 use super::large::Fragment;
+use super::relay::Relay;
 use crate::InlineVec;
 use crate::frame::sum::Sum;
 use crate::frame::v2::append::Conditions;
@@ -246,24 +247,8 @@ pub(super) struct Waiting {
     pub(super) records: Records,
     pub(super) conditions: Conditions,
     pub(super) extra_time: Nanos,
-}
-
-/// When a log's appends end without a commit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Expiry {
-    pub(super) timeout: Nanos,
-    /// The caller has given up on the appends that were submitted before this time.
-    pub(super) abandoned_below: Nanos,
-}
-
-impl Expiry {
-    /// Takes the time of an append's submission, and its extra time.
-    pub(super) fn of(self, since: Nanos, extra_time: Nanos) -> Nanos {
-        match since < self.abandoned_below {
-            true => since,
-            false => since.after(self.timeout).after(extra_time),
-        }
-    }
+    /// Set if the records are appended for a Kafka producer.
+    pub(super) relay: Option<Relay>,
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::effects::{Effect, Effects};
 use super::sealed::AppendId;
+use super::session::SILENCE_MAX;
 use crate::IdMap;
 use crate::frame::client::{Fetch, TrimRequest};
 use crate::frame::header::ClusterTag;
@@ -74,8 +75,16 @@ struct Awaiting {
     since: Nanos,
     /// Since when it has not even carried a part of a frame.
     still_since: Nanos,
+    /// The connection is closed after this long without progress.
+    silence_max: Nanos,
     request_count: usize,
     flow: Flow,
+}
+
+impl Awaiting {
+    fn silent_at(&self) -> Nanos {
+        self.still_since.after(self.silence_max)
+    }
 }
 
 /// The fetch replies that have arrived on a connection.
@@ -141,6 +150,7 @@ impl Rpc {
                 connection,
                 since: now,
                 still_since: now,
+                silence_max: SILENCE_MAX,
                 request_count: 1,
                 flow: Flow::default(),
             }),
@@ -273,6 +283,7 @@ impl Rpc {
         let awaiting = &mut self.awaiting[at];
         self.append_count -= usize::from(purpose.is_append());
         (awaiting.since, awaiting.still_since) = (now, now);
+        awaiting.silence_max = SILENCE_MAX;
         awaiting.request_count -= 1;
         if awaiting.request_count == 0 {
             self.awaiting.swap_remove(at);
@@ -317,28 +328,22 @@ impl Rpc {
         self.position(connection).map(|at| self.awaiting[at].since)
     }
 
-    /// A connection that has had outstanding requests for `silence` without any progress.
-    pub(super) fn silent(&self, now: Nanos, silence: Nanos) -> Option<ConnectionId> {
-        let silent = self.awaiting.iter().filter(|it| it.still_since.after(silence) <= now);
+    /// Shortens the silence after which a connection is closed, until its next reply.
+    pub(super) fn limit_silence(&mut self, connection: ConnectionId, silence_max: Nanos) {
+        if let Some(at) = self.position(connection) {
+            let awaiting = &mut self.awaiting[at];
+            awaiting.silence_max = awaiting.silence_max.min(silence_max);
+        }
+    }
+
+    /// A connection whose outstanding requests have made no progress for too long.
+    pub(super) fn silent(&self, now: Nanos) -> Option<ConnectionId> {
+        let silent = self.awaiting.iter().filter(|it| it.silent_at() <= now);
         silent.map(|it| it.connection).min()
     }
 
-    /// Like [`silent`](Self::silent), among the connections with an unanswered append to a log.
-    pub(super) fn silent_with_append(
-        &self,
-        now: Nanos,
-        silence: Nanos,
-        group: GroupId,
-    ) -> Option<ConnectionId> {
-        let appends = self.outstanding.values().filter(
-            |it| matches!(it.1, Purpose::Append(to, _) | Purpose::Direct(to) if to == group),
-        );
-        let is_silent = |at: usize| self.awaiting[at].still_since.after(silence) <= now;
-        appends.map(|it| it.0).filter(|it| self.position(*it).is_some_and(is_silent)).min()
-    }
-
-    /// The earliest time since which a connection with outstanding requests has made no progress.
-    pub(super) fn oldest_awaiting(&self) -> Option<Nanos> {
-        self.awaiting.iter().map(|it| it.still_since).min()
+    /// When the first connection becomes [`silent`](Self::silent) if nothing arrives.
+    pub(super) fn next_silent_at(&self) -> Option<Nanos> {
+        self.awaiting.iter().map(Awaiting::silent_at).min()
     }
 }

@@ -35,6 +35,13 @@ pub(super) struct Attempt {
 /// The submissions in an append. Most have one.
 pub(super) type Parts = smallvec::SmallVec<[Waiting; 1]>;
 
+/// Submitted records without an outcome.
+pub(super) struct Submission<'a> {
+    pub(super) waiting: &'a mut Waiting,
+    /// The connection of their attempt in flight.
+    pub(super) connection: Option<ConnectionId>,
+}
+
 /// An append whose records and sequence are fixed.
 #[derive(Debug)]
 pub(super) struct Sealed {
@@ -170,6 +177,23 @@ impl Sealed {
         is_absent
     }
 
+    pub(super) fn submissions(&mut self) -> impl Iterator<Item = Submission<'_>> {
+        let connection = self.current.map(|attempt| attempt.connection);
+        self.parts.iter_mut().map(move |waiting| Submission { waiting, connection })
+    }
+
+    /// Ends a relayed append that may not be sent again.
+    pub(super) fn abandon(&mut self, effects: &mut Effects) {
+        assert!(self.current.is_none(), "an attempt in flight runs its course");
+        let error = AppendError::Abandoned { may_be_stored: self.is_uncertain };
+        self.finish(error.outcome(), Some(error), effects);
+    }
+
+    /// Whether it waits to be sent, and `is_barred` selects it. Its parts have the same relay.
+    pub(super) fn is_unsent_and(&self, is_barred: impl Fn(&Waiting) -> bool) -> bool {
+        self.current.is_none() && self.parts.first().is_some_and(is_barred)
+    }
+
     /// Whether no attempt so far is stored or can still be stored.
     pub(super) fn is_absent(&self) -> bool {
         !self.is_uncertain && self.current.is_none()
@@ -229,6 +253,9 @@ impl Reply {
     /// Returns `None` if the reply has an unknown code.
     pub(super) fn read(body: &ArchivedAppendReply) -> Option<Self> {
         let result = match code::Outcome::from_code(body.outcome)? {
+            code::Outcome::Committed if body.reason == Reason::OtherBytes.code() => {
+                AppendResult::Refused(AppendError::OtherBytes { offset: body.offset.to_native() })
+            }
             code::Outcome::Committed => AppendResult::Committed {
                 offset: body.offset.to_native(),
                 durability: Durability::from_code(body.durability)?,

@@ -40,8 +40,6 @@ const STABLE_AFTER: Nanos = Nanos::from_millis(1_000);
 /// A connection with outstanding requests is closed after this long without progress. It exceeds the longest
 /// wait of a fetch and the longest election timeout.
 pub(super) const SILENCE_MAX: Nanos = Nanos::from_millis(5_000);
-/// The same for a connection that carries an abandoned append.
-pub(super) const STUCK_AFTER: Nanos = Nanos::from_millis(1_000);
 
 #[derive(Debug)]
 enum State {

@@ -1,9 +1,9 @@
 //! Starts and cancels the requests to a log, with the options that [`Input`](super::Input) lacks.
 
 use super::records::Waiting;
+use super::relay::{Abandonment, PauseWatch};
 use super::requests::RequestKind;
-use super::session::STUCK_AFTER;
-use super::{Client, Effects, FetchRequest, Isolation, LinkFault, Options, Records};
+use super::{Client, Effects, FetchRequest, Isolation, Options, Records};
 use crate::frame::v2::append::Operation;
 use crate::id::{GroupId, Nanos, Offset};
 
@@ -19,10 +19,17 @@ impl Client {
         options: Options,
         effects: &mut Effects,
     ) {
-        let Options { mut conditions, sequencing, extra_time } = options;
+        let Options { mut conditions, sequencing, extra_time, relay, own_term } = options;
         conditions.is_large = records.is_large();
-        let waiting = Waiting { token, since, until, records, conditions, extra_time };
+        let mut waiting = Waiting { token, since, until, records, conditions, extra_time, relay };
         let stops_on_failure = self.stops_on_failure;
+        if let Some(relay) = &mut waiting.relay {
+            self.notice_pause(now);
+            if let Some(pauses) = &self.pauses {
+                relay.on_pause(pauses.resumed_at());
+            }
+            self.log(group).on_relayed(relay, own_term);
+        }
         let log = self.log(group);
         log.producer.stops_on_failure = stops_on_failure;
         match conditions.operation {
@@ -76,21 +83,47 @@ impl Client {
         }
     }
 
-    /// Ends the appends to a log that were submitted before `below`, as if they had timed out. A silent connection
-    /// that carries one of them is closed, because that attempt could arrive much later.
+    /// Makes a pause of the process narrow the reach of [relayed appends](super::relay). The client then has a
+    /// [deadline](Self::deadline) even while it is idle.
     #[doc(hidden)]
-    pub fn abandon_appends(
+    pub fn watch_pauses(&mut self, now: Nanos) {
+        self.pauses = Some(PauseWatch::new(now));
+    }
+
+    /// Call it before anything is sent.
+    pub(super) fn notice_pause(&mut self, now: Nanos) {
+        if self.pauses.as_mut().is_some_and(|pauses| pauses.on_awake(now)) {
+            for log in self.logs.values_mut().filter(|log| !log.is_idle()) {
+                log.narrow(|relay| relay.on_pause(now));
+            }
+        }
+    }
+
+    /// Narrows the reach of one sender's [relayed appends](super::relay).
+    ///
+    /// If one of them is in flight to another node, that connection is closed once it has been silent for
+    /// `silence_max`, because the attempt could otherwise arrive much later.
+    #[doc(hidden)]
+    pub fn abandon(
         &mut self,
         now: Nanos,
-        group: GroupId,
-        below: Nanos,
+        event: Abandonment,
+        silence_max: Nanos,
         effects: &mut Effects,
     ) {
-        let log = self.log(group);
-        log.abandoned_below = log.abandoned_below.max(below);
-        self.drive(now, group, effects);
-        while let Some(stuck) = self.rpc.silent_with_append(now, STUCK_AFTER, group) {
-            self.close(now, stuck, LinkFault::Silent, effects);
+        let mut groups = match event {
+            Abandonment::Failed { group, .. } => vec![group],
+            Abandonment::Closed { .. } => self.logs.keys().copied().collect(),
+        };
+        groups.retain(|group| self.logs.get(group).is_some_and(|log| !log.is_idle()));
+        groups.sort_unstable();
+        for group in groups {
+            for connection in self.log(group).narrow(|relay| relay.abandon(group, event)) {
+                if self.session.node_of(connection) != self.session.preferred {
+                    self.rpc.limit_silence(connection, silence_max);
+                }
+            }
+            self.drive(now, group, effects);
         }
     }
 

@@ -58,6 +58,10 @@ impl Instrument {
             | Bug::SharedFileDeletedBeforeCopy => None,
             // Caught by the crash states in `core/tests/it/crash/segments.rs`.
             Bug::CheckpointBeforeTableSync => None,
+            // Caught by the seeded runs in `core/tests/it/shard/transactions/careless`.
+            Bug::ReusedSequenceAcknowledged
+            | Bug::AbandonedBatchForwarded
+            | Bug::AcknowledgedBehindFailure => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
             // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.

@@ -1,8 +1,9 @@
 //! Runs the real client against the test cluster, over connections that break and deliver late.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ringwood_core::client::relay::Abandonment;
 use ringwood_core::client::{
     AppendError, AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input,
     Isolation, LinkFault, Options, Outcome, Records,
@@ -10,8 +11,8 @@ use ringwood_core::client::{
 use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, Offset, ProducerId};
 
-use super::Cluster;
 use super::wire::assemble;
+use super::{Cluster, id};
 
 struct Link {
     node: usize,
@@ -33,6 +34,8 @@ pub(crate) struct Remote {
     client: Client,
     effects: Effects,
     links: BTreeMap<ConnectionId, Link>,
+    /// The nodes to and from which the network holds all frames back.
+    pub(crate) unreachable: BTreeSet<usize>,
     /// The offset or error of each request that has ended.
     pub(crate) results: BTreeMap<u64, Result<u64, AppendError>>,
     pub(crate) fetches: BTreeMap<u64, Result<Fetched, AskError>>,
@@ -58,9 +61,21 @@ impl Remote {
             client,
             effects: Effects::new(),
             links: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             results: BTreeMap::new(),
             fetches: BTreeMap::new(),
         }
+    }
+
+    /// The client of the Kafka listener on a node.
+    pub(crate) fn of_listener(producer: u64, append_timeout: Nanos, node: usize) -> Self {
+        let mut remote = Self::new(producer, append_timeout);
+        remote.client.prefer_node(id(node));
+        remote
+    }
+
+    pub(crate) fn abandon(&mut self, now: Nanos, event: Abandonment, silence_max: Nanos) {
+        self.client.abandon(now, event, silence_max, &mut self.effects);
     }
 
     pub(crate) fn submit(
@@ -107,9 +122,12 @@ impl Remote {
     }
 
     pub(crate) fn turn(&mut self, cluster: &mut Cluster) {
-        let Self { client, effects, links, results, fetches } = self;
+        let Self { client, effects, links, unreachable, results, fetches } = self;
         let now = cluster.now;
         for (&connection, link) in links.iter_mut().filter(|(_, link)| !link.is_broken) {
+            if unreachable.contains(&link.node) {
+                continue;
+            }
             link.deliver(cluster);
             let replies = cluster.nodes[link.node].replies.remove(&link.id);
             for mut assembler in replies.into_iter().flatten().map(assemble) {
@@ -144,6 +162,8 @@ impl Remote {
                         link.unsent.push([&head[..], &payload.concat()].concat().into());
                     }
                 }
+                // A reset discards what has not been delivered.
+                Effect::Close { connection } => _ = links.remove(&connection),
                 Effect::Appended { token, outcome } => {
                     let result = match (outcome, error) {
                         (_, Some(error)) => Err(*error),

@@ -84,7 +84,8 @@ pub struct ListenerBuilder {
 impl std::panic::UnwindSafe for ListenerBuilder {}
 impl std::panic::RefUnwindSafe for ListenerBuilder {}
 
-/// A running listener. Dropping it closes its connections; drop it before its node.
+/// A running listener. Dropping it answers the requests that it has accepted, which can block for five seconds,
+/// and closes its connections. Drop it before its node.
 #[derive(Debug)]
 pub struct Listener {
     advertised: String,
@@ -264,6 +265,7 @@ impl ListenerBuilder {
         let cut = most.saturating_sub(node.listener_memory().unwrap_or(most));
         let advertised = ports[0].advertised();
         let common = Common::new(node, ports, options, tokens, budget::Budget::new(cut))?;
+        let client = client.relay(Arc::clone(&common.counters().abandoned_batches));
         Ok(Listener {
             advertised,
             counters: common.counters(),

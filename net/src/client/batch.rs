@@ -6,13 +6,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringwood_core::client::relay::{Abandonment, PRODUCER_TIMEOUT_MIN, Relay};
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
-use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::id::{Nanos, Term};
 
 use super::queue::{Command, Content, LogQueue};
 use super::{AppendError, Client, Message, Outcome, Pending};
-use crate::clock;
 
 /// Records that commit together, at adjacent offsets, or not at all. A batch holds up to 1 MiB. One with
 /// a larger record holds up to the log's [limit](super::admin::LogOptions::max_record_size).
@@ -55,6 +55,21 @@ impl Batch {
     pub fn with_extra_time(mut self, time: Duration) -> Self {
         self.options.extra_time = super::nanos(time);
         self
+    }
+
+    /// The batch is appended for a Kafka producer. The client's own node leads in `own_term`, unless that is 0.
+    #[doc(hidden)]
+    pub fn relayed(mut self, relay: Relay, own_term: Term) -> Self {
+        self.options.relay = Some(relay);
+        self.options.own_term = own_term;
+        self
+    }
+
+    /// The payload of an [`encoded`](Self::encoded) batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn payload(&self) -> Option<Bytes> {
+        self.kafka.as_ref().map(|(payload, _)| payload.clone())
     }
 
     /// Commits only if the first record gets this offset.
@@ -209,11 +224,17 @@ impl Client {
         PendingBatch { first, count }
     }
 
-    /// Ends all appends to a log that have been submitted so far, as if they had timed out. None is sent again.
+    /// The shortest time in which a Kafka producer is assumed to give up, with the nodes' distance.
     #[doc(hidden)]
-    pub fn abandon_appends(&self, group: GroupId) {
-        let below = clock::now().after(Nanos(1));
-        self.shared().command(Command::Abandon { group, below });
+    #[must_use]
+    pub fn producer_timeout(&self) -> Nanos {
+        super::nanos(self.with_distance(Duration::from_nanos(PRODUCER_TIMEOUT_MIN.0)))
+    }
+
+    /// Narrows the reach of the [relayed](Batch::relayed) batches that one sender has queued so far.
+    #[doc(hidden)]
+    pub fn abandon(&self, event: Abandonment) {
+        self.shared().command(Command::Abandon { event, silence_max: self.producer_timeout() });
     }
 
     /// The sequence that the log's leader expects next from a producer in this epoch.

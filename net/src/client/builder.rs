@@ -1,6 +1,7 @@
 //! Client settings and their defaults.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ringwood_core::client::{ADDRESS_COUNT_MAX, Client as Core, Config, Identity};
@@ -37,6 +38,7 @@ pub struct ClientBuilder {
     uses_leases: bool,
     polling: Polling,
     preferred: Option<NodeId>,
+    abandoned_count: Option<Arc<AtomicU64>>,
     tls: Option<Tls>,
     /// Set for a node's own client.
     pub(super) node: Option<Arc<Freshness>>,
@@ -57,6 +59,7 @@ impl Default for ClientBuilder {
             uses_leases: false,
             polling: Polling::default(),
             preferred: None,
+            abandoned_count: None,
             tls: None,
             node: None,
         }
@@ -64,6 +67,13 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
+    /// Prepares the client for [relayed](super::Batch::relayed) batches. It counts those that it abandons.
+    #[doc(hidden)]
+    pub fn relay(mut self, abandoned_count: Arc<AtomicU64>) -> Self {
+        self.abandoned_count = Some(abandoned_count);
+        self
+    }
+
     /// Bootstrap addresses, as `host:port`. One reachable node is enough to discover the others.
     /// Surrounding spaces and empty entries are ignored.
     pub fn endpoints<I>(mut self, endpoints: I) -> Self
@@ -261,12 +271,16 @@ impl ClientBuilder {
         if self.stops_on_failure {
             core.stop_on_failure();
         }
-        let shared = Shared::new(
+        let mut shared = Shared::new(
             self.queue_bytes,
             self.stops_on_failure,
             unknown_cluster(),
             Calls::new(self.request_timeout, self.tls),
         );
+        if let Some(count) = self.abandoned_count {
+            shared.abandoned_count = count;
+            core.watch_pauses(clock::now());
+        }
         if self.reaches_catalog {
             shared.add_catalog();
         }

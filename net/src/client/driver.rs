@@ -160,8 +160,11 @@ impl Driver {
                     }
                     continue;
                 }
-                Command::Abandon { group, below } => {
-                    self.core.abandon_appends(clock::now(), group, below, &mut self.effects);
+                Command::Abandon { event, silence_max } => {
+                    for queue in self.queues.iter().chain(self.blocked.values()) {
+                        queue.abandon(event);
+                    }
+                    self.core.abandon(clock::now(), event, silence_max, &mut self.effects);
                     continue;
                 }
                 // Readers that take turns would otherwise keep the task alive.
@@ -380,6 +383,9 @@ impl Driver {
                         self.has_settled = true;
                         self.polling.batch_count -= 1;
                         if let Some(error) = error {
+                            if let AppendError::Abandoned { .. } = *error {
+                                self.shared.abandoned_count.fetch_add(1, Ordering::Relaxed);
+                            }
                             batch.shared_outcome.error.get_or_init(|| *error);
                         }
                         self.shared.settle(&queue, &batch, outcome);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
+use ringwood_core::client::relay::Abandonment;
 use ringwood_core::client::{
     AGE_SPREAD_MAX, Cluster, FetchRequest, FetchedBlocks, NodeReport, Outcome, Records,
     SEALED_SIZE_SOFT_MAX, Wish,
@@ -144,6 +145,7 @@ impl LogQueue {
                         ..options.conditions
                     }
                 && last.options.extra_time == options.extra_time
+                && last.options.relay == options.relay
                 && last.builder.size() + size <= SEALED_SIZE_SOFT_MAX
                 && last.count as usize + count <= APPEND_RECORD_COUNT_MAX
                 && now.since(last.since) <= AGE_SPREAD_MAX
@@ -175,6 +177,15 @@ impl LogQueue {
         batches.is_used = true;
         let must_notify = !std::mem::replace(&mut batches.listed, true);
         Ok((pending, must_notify))
+    }
+
+    /// Applies an event to the batches that the driver has not taken yet.
+    pub(super) fn abandon(&self, event: Abandonment) {
+        for batch in &mut lock(&self.batches).list {
+            if let Some(relay) = &mut batch.options.relay {
+                relay.abandon(self.group, event);
+            }
+        }
     }
 
     /// Removes the oldest batch. Also returns whether it was the last; the driver must then
@@ -239,10 +250,10 @@ pub(super) enum Command {
         group: Option<GroupId>,
         token: u64,
     },
-    /// End the appends to this log that were submitted before this time.
+    /// Narrow the reach of one sender's relayed appends.
     Abandon {
-        group: GroupId,
-        below: Nanos,
+        event: Abandonment,
+        silence_max: Nanos,
     },
     /// Fetch metadata of at least this revision.
     Refresh {
@@ -309,6 +320,8 @@ pub(super) struct Shared {
     /// The connections that have ended. Their nodes may have restarted.
     pub(super) closed_count: AtomicU64,
     pub(super) polled_ns: AtomicU64,
+    /// The relayed appends that have ended beyond their reach.
+    pub(super) abandoned_count: Arc<AtomicU64>,
     /// The longest round trip between two nodes.
     pub(super) round_trip_ns: AtomicU64,
     inbox: Mutex<Inbox>,
@@ -339,6 +352,7 @@ impl Shared {
             revision: watch::Sender::default(),
             closed_count: AtomicU64::new(0),
             polled_ns: AtomicU64::new(0),
+            abandoned_count: Arc::default(),
             round_trip_ns: AtomicU64::new(0),
             inbox: Mutex::default(),
             spares: Mutex::default(),

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
+use ringwood_core::client::relay::OwnLeadership;
 use ringwood_core::id::{GroupId, Term};
 use tokio::sync::watch;
 
+use crate::clock;
 use crate::threading::lock;
 
 /// A node has started or stopped leading a log.
@@ -23,7 +25,7 @@ pub struct Leadership {
     pub is_leader: bool,
 }
 
-type Led = BTreeMap<GroupId, (String, Term)>;
+type Led = BTreeMap<GroupId, (String, OwnLeadership)>;
 
 /// The logs that this node leads. `None` once it has stopped.
 #[derive(Debug)]
@@ -54,8 +56,12 @@ impl Leaderships {
     ) {
         if let Some(sender) = &*lock(&self.0) {
             sender.send_modify(|led| {
-                led.remove(&group);
-                led.extend(name.filter(|_| is_leader).map(|name| (group, (name, term))));
+                let before = led.remove(&group).map(|(_, own)| own);
+                if is_leader && let Some(name) = name {
+                    let continued = before.filter(|own| own.term == term);
+                    let own = continued.unwrap_or(OwnLeadership { since: clock::now(), term });
+                    led.insert(group, (name, own));
+                }
             });
         }
     }
@@ -96,6 +102,13 @@ impl LeadershipWatch {
         self.current.borrow().values().any(|(name, _)| name == log)
     }
 
+    /// Since when the node has led a log, if it does now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(&self, log: GroupId) -> Option<OwnLeadership> {
+        self.current.borrow().get(&log).map(|(_, own)| *own)
+    }
+
     /// Waits until [`leads`](Self::leads) has this result.
     #[doc(hidden)]
     pub async fn until_leads(&self, log: &str, leads: bool) {
@@ -118,9 +131,9 @@ impl LeadershipWatch {
             [(&before, &self.reported, false), (&self.reported, &before, true)]
         {
             let changed = these.iter().filter(|(group, led)| others.get(group) != Some(led));
-            changes.extend(changed.map(|(_, (log, term))| Leadership {
+            changes.extend(changed.map(|(_, (log, own))| Leadership {
                 log: log.clone(),
-                term: term.0,
+                term: own.term.0,
                 is_leader,
             }));
         }

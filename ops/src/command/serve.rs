@@ -389,7 +389,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     logging::log_notices(&node);
     notify_supervisor(NotifyState::Stopping);
     drop(http);
-    drop(kafka);
+    // The listener first answers what it has accepted.
+    let _ = tokio::task::spawn_blocking(|| drop(kafka)).await;
     if let Some(reason) = node.exclusion() {
         return Err(refusal::refused(reason));
     }

@@ -1,5 +1,6 @@
 //! The Kafka listeners of real nodes.
 
+mod abandoned;
 mod batches;
 pub(crate) mod clients;
 mod commands;

@@ -4,8 +4,8 @@ use super::{EpochBreak, Producer};
 use crate::client::AppendError;
 use crate::client::effects::{Effect, Effects};
 use crate::client::outcome::Outcome;
-use crate::client::records::{Expiry, Waiting};
-use crate::client::sealed::Sealed;
+use crate::client::records::Waiting;
+use crate::client::sealed::{Sealed, Submission};
 use crate::frame::code::NotCommittedReason as Reason;
 use crate::id::Nanos;
 
@@ -93,9 +93,45 @@ impl Producer {
         }
     }
 
+    /// All submissions without an outcome.
+    pub(in crate::client) fn submissions(&mut self) -> impl Iterator<Item = Submission<'_>> {
+        let queued = self.queue.iter_mut().map(|waiting| Submission { waiting, connection: None });
+        self.window.iter_mut().flat_map(Sealed::submissions).chain(queued)
+    }
+
+    /// Ends the appends that `is_barred` selects, except those in flight. See "Relayed appends" in `produce.md`.
+    pub(in crate::client) fn end_barred(
+        &mut self,
+        is_barred: impl Fn(&Waiting) -> bool,
+        effects: &mut Effects,
+    ) {
+        for position in 0..self.window.len() {
+            let sealed = &mut self.window[position];
+            if !sealed.is_unsent_and(&is_barred) {
+                continue;
+            }
+            let gap = EpochBreak { sequence: sealed.sequence, absent: sealed.is_absent() };
+            sealed.abandon(effects);
+            if gap.absent {
+                self.break_at(gap);
+            }
+        }
+        // A new epoch returns appends to the queue, so the queue comes last.
+        self.settle(effects);
+        let error = AppendError::Abandoned { may_be_stored: false };
+        self.queue.retain(|waiting| {
+            if !is_barred(waiting) {
+                return true;
+            }
+            let appended = Effect::Appended { token: waiting.token, outcome: error.outcome() };
+            effects.push_with_error(appended, Some(error));
+            false
+        });
+    }
+
     /// Ends the appends whose time is over.
-    pub(in crate::client) fn expire(&mut self, now: Nanos, expiry: Expiry, effects: &mut Effects) {
-        let expired = |since, extra_time| expiry.of(since, extra_time) <= now;
+    pub(in crate::client) fn expire(&mut self, now: Nanos, timeout: Nanos, effects: &mut Effects) {
+        let expired = |since: Nanos, extra_time| since.after(timeout).after(extra_time) <= now;
         if self.window.front().is_some_and(|s| expired(s.since, s.extra_time)) {
             self.restart(effects);
         }

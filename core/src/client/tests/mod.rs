@@ -7,6 +7,7 @@ mod appends;
 mod choice;
 mod failures;
 mod model;
+mod relayed;
 mod requests;
 
 use std::cell::Cell;

@@ -372,46 +372,6 @@ fn extra_time_lengthens_the_timeout_of_one_append() {
 }
 
 #[test]
-fn an_abandoned_append_ends_at_once_and_is_never_sent_again() {
-    let (mut harness, a) = Harness::led_with(config(ms(30_000), 1));
-    harness.append(1);
-    harness.take_append();
-    harness.pass(ms(1_500));
-    let (now, effects) = (harness.now, &mut harness.effects);
-    harness.client.abandon_appends(now, GROUP, now, effects);
-    // The caller may still have had this one in its own queue.
-    harness.input(Input::Append {
-        group: GROUP,
-        token: 2,
-        since: Nanos(now.0 - 1),
-        records: Records::one(Bytes::new()).unwrap(),
-    });
-    harness.append(3);
-    assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
-    assert!(matches!(harness.outcome_of(2), Some(Outcome::NotCommitted(_))));
-    assert_eq!(harness.outcome_of(3), None);
-    assert!(harness.closed.contains(&a));
-}
-
-#[test]
-fn abandoning_appends_keeps_the_connections_that_carry_none_of_them() {
-    for (abandoned, has_append) in [(GROUP, false), (GroupId(8), true)] {
-        let (mut harness, a) = Harness::led_with(config(ms(30_000), 1));
-        // Far from its leader, the reply to a long poll takes this long.
-        harness.fetch(ms(1_000), ReadMode::Committed);
-        if has_append {
-            harness.append(1);
-        }
-        harness.pass(ms(1_400));
-        let (now, effects) = (harness.now, &mut harness.effects);
-        harness.client.abandon_appends(now, abandoned, now, effects);
-        harness.drain();
-        assert_eq!(harness.outcome_of(1), None);
-        assert!(!harness.closed.contains(&a));
-    }
-}
-
-#[test]
 fn stopping_ends_all_pending_requests() {
     let (mut harness, a) = Harness::led();
     harness.append(1);

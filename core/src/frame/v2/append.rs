@@ -76,6 +76,9 @@ codes! {
         /// A large append continues. The reply's offset is the number of the next fragment, counted from 1.
         /// Any other number asks for the stub.
         Continue = 74 "continue",
+        /// Only beside the outcome `Committed`: the Kafka batch at the reply's offset has this sequence, but
+        /// other bytes. Releases before 0.1.7 ignore it.
+        OtherBytes = 75 "other_bytes",
     }
 }
 

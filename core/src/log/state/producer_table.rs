@@ -294,13 +294,14 @@ impl ProducerTable {
         Some((entry.term, entry.first_offset))
     }
 
-    pub(in crate::log) fn has_other_payload(&self, header: &AppendHeader) -> bool {
-        let producer = self.producers.get(&header.producer);
-        producer
-            .filter(|producer| producer.epoch == header.epoch)
-            .and_then(|producer| producer.window().iter().find(|n| n.sequence == header.sequence))
-            .and_then(|entry| entry.payload_sum.0)
-            .is_some_and(|sum| sum.get() != header.payload_sum)
+    /// The checksum of the payload that is stored under this producer, epoch and sequence, if it is known.
+    pub(in crate::log) fn stored_sum(&self, header: &AppendHeader) -> Option<u32> {
+        let producer = self.producers.get(&header.producer)?;
+        if producer.epoch != header.epoch {
+            return None;
+        }
+        let entry = producer.window().iter().find(|entry| entry.sequence == header.sequence)?;
+        entry.payload_sum.0.map(NonZeroU32::get)
     }
 
     /// Whether an evicted producer may have an append at or above `offset_min`. Evicted producers

@@ -200,7 +200,12 @@ impl Producers {
 
     /// Whether different records are known to be stored under this producer, epoch and sequence.
     pub(crate) fn has_other_payload(&self, header: &AppendHeader) -> bool {
-        self.latest.has_other_payload(header)
+        self.latest.stored_sum(header).is_some_and(|sum| sum != header.payload_sum)
+    }
+
+    /// Whether the same bytes are known to be stored there.
+    pub(crate) fn has_same_payload(&self, header: &AppendHeader) -> bool {
+        self.latest.stored_sum(header) == Some(header.payload_sum)
     }
 
     /// Records an append of the block at `index`. Called on every replica, in log order.

@@ -232,11 +232,14 @@ impl Requests<'_> {
         let sender = Sender { connection, producer, epoch };
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);
-        // A Kafka producer's retry may be compressed or stamped differently.
-        let differs = || {
-            !(conditions.is_batch && is_sequenced) && group.producers().has_other_payload(&header)
-        };
+        let differs = || group.producers().has_other_payload(&header);
         match verdict {
+            Verdict::Duplicate { index, first_offset, .. }
+                if is_sequenced && conditions.is_batch =>
+            {
+                let ack = Ack { index, offset: first_offset, ..ack };
+                self.on_repeated_sequence(slot, &header, conditions, ack)
+            }
             Verdict::Duplicate { index, .. } if is_sequenced && differs() => {
                 // The other append may yet be truncated, and callers rely on its being stored.
                 match index <= group.raft().commit() {
@@ -263,8 +266,7 @@ impl Requests<'_> {
                 self.put_append(slot, &header, conditions, frame, ack)
             }
             Verdict::Duplicate { index, first_offset, .. } => {
-                let is_kept = self.on_duplicate(slot, Ack { index, offset: first_offset, ..ack });
-                if is_kept { Ok(()) } else { Err(AppendRefusal::overloaded()) }
+                self.on_retry(slot, Ack { index, offset: first_offset, ..ack })
             }
             Verdict::Refuse(ProducerRefusal::Forgotten) => {
                 let group = &mut self.replicas.groups[slot];
@@ -482,18 +484,6 @@ impl Requests<'_> {
             ..AppendReply::default()
         };
         self.cx.reply(ack.connection, &reply);
-    }
-
-    /// A retry gets the original offset, once that is committed. False if too many retries wait.
-    fn on_duplicate(&mut self, slot: Slot, ack: Ack) -> bool {
-        let group = &mut self.replicas.groups[slot];
-        if ack.index <= group.raft().commit() {
-            let term = group.raft().term();
-            self.reply_committed(ack, term);
-            true
-        } else {
-            self.requests.logs[slot].retried.push(ack)
-        }
     }
 }
 

@@ -22,6 +22,10 @@ pub(super) enum Confirmed {
     Refusal(Reason),
     /// The log's fencing token.
     Token,
+    /// The offset of the batch that this one repeats.
+    Retry,
+    /// The offset of a batch with the same sequence and other bytes.
+    OtherBytes,
 }
 
 impl Requests<'_> {
@@ -94,6 +98,11 @@ impl Requests<'_> {
         let refusal = match reply {
             _ if !is_leader => AppendRefusal::of(NotCommittedReason::NotLeader),
             Confirmed::Refusal(reason) => AppendRefusal::extended(reason, 0),
+            Confirmed::Retry => match self.on_retry(slot, ack) {
+                Ok(()) => return,
+                Err(refusal) => refusal,
+            },
+            Confirmed::OtherBytes => return self.reply_other_bytes(slot, ack),
             Confirmed::Token => {
                 let group = &self.replicas.groups[slot];
                 let offset = Offset(group.producers().committed_fence());

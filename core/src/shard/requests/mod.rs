@@ -13,6 +13,7 @@ mod fetch;
 mod fragments;
 mod import;
 mod readmission;
+mod repeats;
 mod retries;
 mod throttle;
 mod tier;

@@ -20,10 +20,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use ringwood_core::id::{ClusterId, NodeId};
+use ringwood_core::client::relay::OwnLeadership;
+use ringwood_core::id::{ClusterId, GroupId, NodeId};
 use ringwood_core::topology::Topology;
-use ringwood_net::Node;
 use ringwood_net::client::Client;
+use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::watch;
 
 use self::survey::Survey;
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     default_port: Arc<Port>,
     topology: watch::Receiver<Arc<Topology>>,
     racks: watch::Receiver<BTreeMap<NodeId, String>>,
+    leadership: LeadershipWatch,
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<starts::Starts>,
@@ -51,6 +53,7 @@ impl Shared {
             default_port: Arc::clone(default_port),
             topology: node.watch_topology(),
             racks: node.watch_racks(),
+            leadership: node.watch_leadership(),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
         })
@@ -64,6 +67,7 @@ pub(crate) struct Cluster {
     counters: Arc<Counters>,
     survey: Survey,
     tails: Tails,
+    comparisons: tokio::sync::Mutex<()>,
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
 }
@@ -77,6 +81,7 @@ impl Cluster {
             client,
             counters,
             survey: Survey::default(),
+            comparisons: tokio::sync::Mutex::default(),
             refresh_failed_at: Cell::new(None),
             deletions_seen: Cell::new(0),
         }
@@ -107,6 +112,20 @@ impl Cluster {
         work: F,
     ) -> impl Future<Output = Option<F::Output>> {
         self.client.unless_stalled(wait, Box::pin(work)).map(Result::ok)
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// Its holder may compare a batch with stored records.
+    pub(crate) fn comparisons(&self) -> &tokio::sync::Mutex<()> {
+        &self.comparisons
+    }
+
+    /// `None` unless this node leads the log.
+    pub(crate) fn own_leadership(&self, log: GroupId) -> Option<OwnLeadership> {
+        self.shared.leadership.of(log)
     }
 
     pub(crate) fn survey(&self) -> &Survey {

@@ -45,6 +45,12 @@ pub struct Counters {
     pub stalled_offsets: AtomicU64,
     /// Those that it has closed because their unread records held memory that others waited for.
     pub stalled_consumers: AtomicU64,
+    /// The batches that it has not forwarded, or not sent again, because their producer had left or was told of a failure.
+    pub abandoned_batches: Arc<AtomicU64>,
+    /// How often it has checked that a producer is still connected before it forwarded a batch.
+    pub producer_probes: AtomicU64,
+    /// The batches that it has refused because other records are stored under their sequence.
+    pub reused_sequences: AtomicU64,
     /// The partitions that it has added to transactions for Produce requests.
     pub added_partitions: AtomicU64,
     /// The requests that it has passed to a coordinator whose node lacks their port.

@@ -5,18 +5,22 @@ mod dispatch;
 mod relay;
 mod route;
 mod stalls;
+mod stop;
 mod threads;
 
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use ringwood_net::client::Client;
 use ringwood_net::node::observe::NodeClocks;
 use ringwood_net::{LeadershipWatch, Node};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
+use self::stop::Stopping;
 pub(crate) use self::threads::Threads;
+use crate::CONNECTION_COUNT_MAX;
 use crate::api::produce::gaps::Gaps;
 use crate::budget::Budget;
 use crate::budget::throttle::Throttle;
@@ -41,6 +45,10 @@ pub(crate) struct Common {
     throttle: Throttle,
     gaps: Gaps,
     stalls: stalls::Stalls,
+    /// Each open connection holds one permit.
+    slots: Arc<Semaphore>,
+    /// The numbers that connections have taken as senders of batches.
+    sender_count: AtomicU64,
     counters: Arc<Counters>,
     log: Arc<ServerLog>,
 }
@@ -69,6 +77,8 @@ impl Common {
             throttle: Throttle::new(Arc::clone(&counters.throttling), Arc::clone(&log)),
             gaps: Gaps::default(),
             stalls: stalls::Stalls::default(),
+            slots: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)),
+            sender_count: AtomicU64::new(0),
             counters,
             log,
         })
@@ -85,6 +95,7 @@ struct Broker {
     cluster: Rc<Cluster>,
     coordinator: Coordinator,
     parts: relay::Parts,
+    stopping: Stopping,
     /// `None` on that thread itself.
     first_thread: Option<mpsc::UnboundedSender<route::Job>>,
 }
@@ -102,6 +113,7 @@ impl Broker {
         common: Arc<Common>,
         client: Client,
         leadership: LeadershipWatch,
+        stopping: Stopping,
         first_thread: Option<mpsc::UnboundedSender<route::Job>>,
     ) -> Self {
         let cluster = Cluster::new(Arc::clone(&common.node), client, common.counters());
@@ -114,6 +126,6 @@ impl Broker {
             leadership,
             common.clocks.clone(),
         );
-        Self { common, cluster, coordinator, parts: Rc::default(), first_thread }
+        Self { common, cluster, coordinator, parts: Rc::default(), stopping, first_thread }
     }
 }

@@ -21,6 +21,7 @@ use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::route::Job;
+use super::stop::{DRAIN_TIMEOUT, Stopping};
 use super::{Broker, Common, connection};
 use crate::security::login::turns::source;
 use crate::{CONNECTION_COUNT_MAX, Counted, RETRY_PAUSE, THREAD_NAME};
@@ -32,10 +33,10 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Calls = mpsc::UnboundedReceiver<(Value, oneshot::Sender<Value>)>;
 
-/// Dropping it stops the threads.
+/// Dropping it [stops](super::stop) the threads.
 #[derive(Debug)]
 pub(crate) struct Threads {
-    stop: watch::Sender<()>,
+    stop: watch::Sender<bool>,
     handles: Vec<JoinHandle<()>>,
 }
 
@@ -49,7 +50,7 @@ impl Threads {
         let (queues, inboxes): (Vec<_>, Vec<_>) =
             (0..node.shard_count()).map(|_| mpsc::unbounded_channel()).unzip();
         let common = Arc::new(common);
-        let mut threads = Self { stop: watch::Sender::new(()), handles: Vec::new() };
+        let mut threads = Self { stop: watch::Sender::new(false), handles: Vec::new() };
         for inbox in inboxes {
             let thread = Thread {
                 common: Arc::clone(&common),
@@ -59,7 +60,7 @@ impl Threads {
                 calls: (!sockets.is_empty()).then(|| node.listener_calls()),
                 leadership: node.watch_leadership(),
                 coordination: node.watch_leadership(),
-                stopped: threads.stop.subscribe(),
+                stopping: Stopping(threads.stop.subscribe()),
             };
             let sockets = std::mem::take(&mut sockets);
             let (report, started) = std::sync::mpsc::channel();
@@ -79,7 +80,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.stop.send_replace(());
+        self.stop.send_replace(true);
         for handle in self.handles.drain(..) {
             let _ = handle.join();
         }
@@ -97,7 +98,7 @@ struct Thread {
     leadership: LeadershipWatch,
     /// The coordinator's own watch.
     coordination: LeadershipWatch,
-    stopped: watch::Receiver<()>,
+    stopping: Stopping,
 }
 
 impl Thread {
@@ -118,10 +119,10 @@ impl Thread {
         Ok(ended?)
     }
 
-    async fn serve(mut self, sockets: Vec<tokio::net::TcpListener>) {
+    async fn serve(self, sockets: Vec<tokio::net::TcpListener>) {
         let client = loop {
             tokio::select! {
-                _ = self.stopped.changed() => return,
+                () = self.stopping.begun() => return,
                 connected = self.client.clone().connect() => match connected {
                     Ok(client) => break client,
                     Err(_) => sleep(RETRY_PAUSE).await,
@@ -129,10 +130,15 @@ impl Thread {
             }
         };
         let first = sockets.is_empty().then(|| self.queues[0].clone());
-        let broker = Rc::new(Broker::new(self.common, client.clone(), self.coordination, first));
+        let broker = Rc::new(Broker::new(
+            self.common,
+            client.clone(),
+            self.coordination,
+            self.stopping,
+            first,
+        ));
         let lead = async {
             let mut calls = self.calls?;
-            let slots = Arc::new(Semaphore::new(CONNECTION_COUNT_MAX));
             let sockets = sockets.into_iter().enumerate();
             let refused = &broker.counters.refused_connections;
             let pass_calls = async {
@@ -140,17 +146,31 @@ impl Thread {
                     let _ = self.queues[0].send(Job::Call(call, reply));
                 }
             };
+            let accept_all = async {
+                let all = sockets
+                    .map(|(port, it)| accept(it, port, &broker.slots, &self.queues, refused));
+                tokio::select! {
+                    _ = join_all(all) => {}
+                    () = broker.stopping.begun() => {}
+                }
+            };
             tokio::join!(
                 pass_calls,
                 broker.cluster.watch_majority(),
-                join_all(sockets.map(|(port, it)| accept(it, port, &slots, &self.queues, refused))),
+                accept_all,
                 join_all(broker.ports.iter().map(|it| broker.cluster.register(it))),
                 broker.coordinator.coordinate()
             );
             Some(())
         };
+        // The first thread answers requests for all, so each waits for the connections of all.
+        let drain = async {
+            broker.stopping.begun().await;
+            let all_closed = broker.slots.acquire_many(CONNECTION_COUNT_MAX as u32);
+            drop(broker.cluster.within(DRAIN_TIMEOUT, all_closed).await);
+        };
         tokio::select! {
-            _ = self.stopped.changed() => {}
+            () = drain => {}
             () = run_jobs(&broker, self.inbox, PENDING_COUNT_MAX / self.queues.len()) => {}
             () = broker.cluster.run_surveys() => {}
             () = broker.cluster.watch_leaders(self.leadership) => {}

@@ -1,8 +1,9 @@
 //! Producers lose and duplicate nothing.
 
 use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
+use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest, ProduceRequest};
 use kafka_protocol::records::{Record, TimestampType};
+use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::batches::sequenced;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
 use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
@@ -197,4 +198,67 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
     assert_eq!(refusal.error_code, Code::NotLeaderOrFollower.code());
     brokers.fleet.run(&format!("backup restore-log {location} t"));
     eventually("the batch is stored", || raw.produce("t", 0, sequenced(0)).base_offset == 0);
+}
+
+#[test]
+fn only_a_batch_with_the_same_records_counts_as_a_retry() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 1, &[]);
+    raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
+    let mut send = |topic: &str, record: &Record| {
+        let reply = raw.produce(topic, 0, record.clone());
+        Code::try_from_code(reply.error_code).map_or(Ok(reply.base_offset), Err)
+    };
+    let restamped = Record { timestamp: 2000, ..sequenced(1) };
+    let other = Record { value: Some("other".into()), ..sequenced(1) };
+    let refused = Err(Code::OutOfOrderSequenceNumber);
+    for topic in ["t", "stamped"] {
+        let batches = [&sequenced(0), &sequenced(1), &sequenced(1), &restamped, &other];
+        assert_eq!(batches.map(|it| send(topic, it)), [Ok(0), Ok(1), Ok(1), Ok(1), refused]);
+        brokers.fleet.run(&format!("log trim {topic}-0 --before 2 --yes"));
+    }
+    assert_eq!(scrape(&http)["kafka_reused_sequences_total"], 2.0);
+    // No record is left to compare.
+    assert_eq!([&sequenced(1), &other].map(|it| send("t", it)), [Ok(1), refused]);
+    assert_eq!(send("stamped", &sequenced(1)), Ok(1));
+}
+
+#[test]
+fn a_node_that_is_asked_to_stop_answers_every_batch_that_it_stores() {
+    let mut brokers = Brokers::start(1, "");
+    brokers.connect("n1").create("t", 1, 1, &[]);
+    let mut acknowledged_count = 0;
+    for _ in 0..3 {
+        // These wait for records, and for their next request.
+        let mut consumer = brokers.connect("n1");
+        let _idle = brokers.connect("n1");
+        consumer.send(
+            12,
+            &fetch("t", &[acknowledged_count], 100)
+                .with_min_bytes(1 << 30)
+                .with_max_wait_ms(600_000),
+        );
+
+        let mut raw = brokers.connect("n1");
+        let request = produce("t", 0, record("x"));
+        (0..12).for_each(|_| raw.send(9, &request));
+        let stop_at = acknowledged_count + 50;
+        while let Ok(response) = raw.receive::<ProduceRequest>(9) {
+            assert_eq!(
+                response.responses[0].partition_responses[0].base_offset,
+                acknowledged_count
+            );
+            acknowledged_count += 1;
+            raw.send(9, &request);
+            if acknowledged_count == stop_at {
+                brokers.fleet.signal("n1", Signal::TERM);
+            }
+        }
+        assert!(brokers.fleet.running.remove("n1").unwrap().0.wait().unwrap().success());
+        brokers.serve("n1");
+        brokers.fleet.await_health();
+        assert_eq!(brokers.fleet.run("read t-0").lines().count() as i64, acknowledged_count);
+    }
 }

@@ -4,6 +4,7 @@ mod backup;
 mod epochs;
 mod metrics;
 mod recovery;
+mod retries;
 mod tiering;
 
 use std::collections::BTreeMap;

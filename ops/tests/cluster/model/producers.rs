@@ -173,6 +173,7 @@ impl<'a> Producer<'a> {
         let (world, transaction) = (self.world, self.open.as_ref().map(|it| it.0));
         let batch = world.reference().send(log, records, transaction);
         let sequence = self.sequences.entry(log).or_default();
+        let first_sequence = *sequence;
         let records =
             batch.records.iter().enumerate().map(|(at, it)| kafka_protocol::records::Record {
                 transactional: transaction.is_some(),
@@ -204,10 +205,35 @@ impl<'a> Producer<'a> {
                 world.reference().acknowledge(&batch, base.try_into().unwrap());
             },
         )?;
+        // After a restore or a deletion, the log would not know the sequence.
+        let mix = &world.mix;
+        let knows_sequence = !mix.disaster && !mix.recreations && mix.upgrade.is_none();
+        if knows_sequence && first_sequence % 16 == 0 {
+            self.reuse_sequence(request.clone(), version, first_sequence, batch.records.len());
+        }
         if self.uses_890 {
             self.late = Some(request);
         }
         Ok(batch)
+    }
+
+    /// Sends other records in place of those of an acknowledged request.
+    fn reuse_sequence(&self, mut request: ProduceRequest, version: i16, first: i32, count: usize) {
+        let records = (0..count as i32).map(|at| kafka_protocol::records::Record {
+            transactional: self.open.is_some(),
+            producer_id: self.id,
+            producer_epoch: self.epoch,
+            sequence: first + at,
+            offset: at.into(),
+            key: Some("reused".into()),
+            ..kafka::record("reused")
+        });
+        let records = kafka::encode(&Vec::from_iter(records));
+        request.topic_data[0].partition_data[0].records = Some(records);
+        let mut other = Connection::new(self.world, count);
+        let reply =
+            other.call(version, &request, |it| it.responses[0].partition_responses[0].error_code);
+        assert!(!matches!(reply, Ok(Ok(_))), "other records are acknowledged as a retry");
     }
 
     fn send_offset(&mut self, offset: i64) -> Result<(), Restart> {

@@ -1,5 +1,6 @@
 //! Transactions in a log: steps, tickets, admitted appends, and the stable end.
 
+mod careless;
 mod faults;
 
 use ringwood_core::client::{

@@ -2,11 +2,13 @@
 //! is recognised by any listener and under any leader.
 
 mod check;
+mod commit;
 pub(crate) mod gaps;
 mod stream;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
@@ -15,15 +17,17 @@ use bytes::Bytes;
 use futures_util::future::{Either, join_all};
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use ringwood_core::id::GroupId;
+use ringwood_core::client::relay::{OwnLeadership, Relay};
+use ringwood_core::id::Term;
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::client::{AppendError, PendingBatch};
+use ringwood_net::client::AppendError;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use self::check::check;
+use self::commit::{Append, Failure, Target};
 use self::gaps::Gaps;
 use self::stream::{Destination, STREAM_SIZE, Stream, StreamId, error_of};
 use crate::APPEND_TIMEOUT;
@@ -39,10 +43,20 @@ use crate::wire::{Code, Error, batch, code_of, status, text};
 /// The most that a request can ask for, because its batches hold memory until then.
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
+/// The connection on which a request has arrived.
+pub(crate) trait Origin {
+    /// Decides where a batch may be sent now. `leadership` is that of its log. This can take a round trip to the
+    /// producer.
+    async fn relay(&self, expects_reply: bool, leadership: Option<OwnLeadership>) -> Relay;
+}
+
 /// The state of one connection.
-pub(crate) struct Producer<'a> {
+pub(crate) struct Producer<'a, O> {
     budget: &'a Budget,
-    /// The user of the latest request.
+    origin: O,
+    /// The latest request gets a reply.
+    expects_reply: bool,
+    /// The user of that request.
     owner: Owner,
     /// That request names a transactional id that the user may use.
     may_transact: bool,
@@ -61,23 +75,30 @@ pub(crate) struct Producer<'a> {
     streams: BTreeMap<StreamId, Rc<Stream>>,
 }
 
-/// Where a batch goes.
-#[derive(Clone)]
-struct Target {
-    log: String,
-    group: GroupId,
-    /// The batch belongs to a transaction whose sequences start at 0.
-    must_start_at_0: bool,
-}
-
 /// A batch that is on its way.
 struct InFlight {
     target: Target,
-    /// For an idempotent producer: its stream, and the batch's sequence.
+    /// For an idempotent producer: its stream, and the batch's full sequence.
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
     append_time: Option<i64>,
-    commit: Either<PendingBatch, JoinHandle<Result<u64, Error>>>,
+    is_transactional: bool,
+    /// The batch belongs to a transaction whose sequences start at 0.
+    must_start_at_0: bool,
+    commit: Either<Append, JoinHandle<Result<u64, Failure>>>,
+}
+
+/// A batch of a request.
+struct Entry {
+    result: Result<InFlight, Error>,
+    /// Set if its producer is idempotent, unless the batch is refused for good.
+    place: Option<Place>,
+}
+
+/// A batch's stream, and its full sequences.
+struct Place {
+    stream: Rc<Stream>,
+    sequences: Range<u64>,
 }
 
 /// A request whose batches are on their way.
@@ -86,13 +107,15 @@ pub(crate) struct Submitted {
     follows_leaders: bool,
     /// To be held until the reply is sent.
     pub(crate) window: Vec<OwnedSemaphorePermit>,
-    topics: ByPartition<Result<InFlight, Error>, TopicRef>,
+    topics: ByPartition<Entry, TopicRef>,
 }
 
-impl<'a> Producer<'a> {
-    pub(crate) fn new(budget: &'a Budget) -> Self {
+impl<'a, O: Origin> Producer<'a, O> {
+    pub(crate) fn new(budget: &'a Budget, origin: O) -> Self {
         Self {
             budget,
+            origin,
+            expects_reply: true,
             owner: Owner::Anonymous,
             may_transact: false,
             renews_epochs: false,
@@ -122,6 +145,7 @@ impl<'a> Producer<'a> {
         self.timeout = request.timeout.clamp(APPEND_TIMEOUT, TIMEOUT_MAX);
         self.renews_epochs = request.adds_partitions && cluster.topology().level >= Level::V3;
         self.owner.clone_from(&user.owner);
+        self.expects_reply = request.acks != 0;
         self.allows_zstd = request.allows_zstd;
         self.follows_leaders = request.follows_leaders;
         let names_id = request.transactional_id.is_some();
@@ -129,7 +153,7 @@ impl<'a> Producer<'a> {
             .transactional_id
             .is_some_and(|id| user.check_transactional_id(Operation::Write, &id).is_ok());
         let mut submitted = Submitted {
-            wants_reply: request.acks != 0,
+            wants_reply: self.expects_reply,
             follows_leaders: request.follows_leaders,
             window: Vec::new(),
             topics: Vec::new(),
@@ -169,10 +193,12 @@ impl<'a> Producer<'a> {
                     }
                     Err(code) => Err((*code).into()),
                 };
-                if result.as_ref().is_err_and(|it| it.0.is_retriable()) {
-                    self.expect_retry(to, records);
-                }
-                results.push((index, result));
+                let place = match &result {
+                    Ok(batch) => batch.place(),
+                    Err(error) if error.0.is_retriable() => self.expect_retry(to, records),
+                    Err(_) => None,
+                };
+                results.push((index, Entry { result, place }));
                 tokio::task::coop::consume_budget().await;
             }
             submitted.topics.push((topic, results));
@@ -181,10 +207,12 @@ impl<'a> Producer<'a> {
     }
 
     /// Keeps later batches behind a refused one. librdkafka takes their success for that of all earlier ones.
-    fn expect_retry(&mut self, to: Destination, records: Bytes) {
-        if let Some(producer) = kafka::Batch::parse(records).and_then(|it| it.producer()) {
-            self.stream(to, producer.id, producer.epoch).on_refusal(producer);
-        }
+    fn expect_retry(&mut self, to: Destination, records: Bytes) -> Option<Place> {
+        let batch = kafka::Batch::parse(records)?;
+        let producer = batch.producer()?;
+        let stream = self.stream(to, producer.id, producer.epoch);
+        let sequence = stream.on_refusal(producer);
+        Some(Place { stream, sequences: sequence..sequence + u64::from(batch.count()) })
     }
 
     async fn submit_batch(
@@ -226,9 +254,11 @@ impl<'a> Producer<'a> {
                 None => None,
             };
             pool.admit(&owner).await;
+            let leadership = cluster.own_leadership(group);
+            let relay = self.origin.relay(self.expects_reply, leadership).await;
             // The grant may have been revoked during the wait.
             may_write()?;
-            Ok(position)
+            Ok((position, relay, leadership.map_or(Term(0), |own| own.term)))
         };
         let admitted = {
             let admit = pin!(admit);
@@ -245,7 +275,7 @@ impl<'a> Producer<'a> {
         if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {
             stream.on_refusal(*producer);
         }
-        let position = admitted?;
+        let (position, relay, own_term) = admitted?;
 
         rules.check_size(size)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
@@ -255,6 +285,7 @@ impl<'a> Producer<'a> {
             check(self.budget, cluster.topology().level, &batch, *rules, now, &mut charge).await?;
         charge.set(size.saturating_sub(covered_size));
         append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
+        append = append.relayed(relay, own_term);
         let must_start_at_0 = is_transactional && self.renews_epochs;
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);
@@ -267,16 +298,18 @@ impl<'a> Producer<'a> {
                 append = append.transactional();
             }
         }
-        let pending = partition.append(append).await;
-        let target = Target { log, group, must_start_at_0 };
+        let payload = append.payload();
+        let append = Append { pending: partition.append(append).await, payload };
+        let target =
+            Target { log, group, sender: relay.sender, has_append_times: rules.has_append_times };
         let commit = match size <= covered_size {
-            true => Either::Left(pending),
+            true => Either::Left(append),
             // A task of its own frees the memory at the commit, also if the client reads no replies.
             false => {
                 let (cluster, target) = (Rc::clone(cluster), target.clone());
                 Either::Right(spawn_local(async move {
                     let _charge = charge;
-                    target.commit(&cluster, pending).await
+                    target.commit(&cluster, append).await
                 }))
             }
         };
@@ -285,6 +318,8 @@ impl<'a> Producer<'a> {
             sequenced: stream.zip(position).map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
             append_time: rules.has_append_times.then_some(now),
+            is_transactional,
+            must_start_at_0,
             commit,
         })
     }
@@ -312,48 +347,36 @@ impl<'a> Producer<'a> {
     }
 }
 
-impl Target {
-    /// Returns the batch's offset. Once the partition has no leader, its appends are abandoned. They would otherwise
-    /// hold memory, and could be stored behind the records that their producers send next.
-    async fn commit(&self, cluster: &Cluster, mut pending: PendingBatch) -> Result<u64, Error> {
-        let early = cluster.unless_leaderless(&self.log, &mut pending).await;
-        let is_abandoned = early.is_none();
-        let result = match early {
-            Some(result) => result,
-            None => {
-                cluster.client().abandon_appends(self.group);
-                pending.await
-            }
-        };
-        let error = error_of(match result {
-            Ok(committed) => return Ok(committed.offset),
-            // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
-            Err(AppendError::UnknownProducer) if self.must_start_at_0 => {
-                AppendError::SequenceGap { expected: 0 }
-            }
-            Err(error) => error,
-        });
-        match error.0 {
-            Code::RequestTimedOut if is_abandoned || cluster.is_leaderless(&self.log) => {
-                Err(Error::new(
-                    Code::NotEnoughReplicasAfterAppend,
-                    "the partition has lost its quorum; the batch may still be stored",
-                ))
-            }
-            _ => Err(error),
-        }
-    }
-}
-
 impl InFlight {
+    fn place(&self) -> Option<Place> {
+        let (stream, sequence) = self.sequenced.as_ref()?;
+        Some(Place { stream: Rc::clone(stream), sequences: *sequence..sequence + self.count })
+    }
+
     async fn finish(
         self,
         cluster: &Cluster,
         gaps: &Gaps,
     ) -> Result<PartitionProduceResponse, Error> {
         let result = match self.commit {
-            Either::Left(pending) => self.target.commit(cluster, pending).await,
-            Either::Right(task) => task.await.unwrap_or_else(|_| Err(Code::RequestTimedOut.into())),
+            Either::Left(append) => self.target.commit(cluster, append).await,
+            Either::Right(task) => {
+                task.await.unwrap_or(Err(Failure::Append(AppendError::Unknown(None))))
+            }
+        };
+        let result = match result {
+            Ok(offset) => Ok(offset),
+            // With this code, clients abort and start a new epoch. A gap would be fatal to librdkafka.
+            Err(Failure::Append(error @ AppendError::SequenceConflict))
+                if self.is_transactional =>
+            {
+                return Err(Error::new(Code::UnknownProducerId, error));
+            }
+            // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.
+            Err(Failure::Append(AppendError::UnknownProducer)) if self.must_start_at_0 => {
+                Err(error_of(AppendError::SequenceGap { expected: 0 }))
+            }
+            Err(failure) => Err(explain(failure, cluster.is_leaderless(&self.target.log))),
         };
         let offset = match (result, &self.sequenced) {
             (result, None) => result?,
@@ -378,10 +401,40 @@ impl InFlight {
     }
 }
 
+/// What the producer is told about a failure.
+fn explain(failure: Failure, is_leaderless: bool) -> Error {
+    if let Failure::Append(error) = failure {
+        let error = error_of(error);
+        let lacks_leader = matches!(error.0, Code::RequestTimedOut | Code::NotLeaderOrFollower);
+        if !(lacks_leader && is_leaderless) {
+            return error;
+        }
+    }
+    let cause = "the partition has lost its quorum; the batch may still be stored";
+    Error::new(Code::NotEnoughReplicasAfterAppend, cause)
+}
+
+impl Entry {
+    async fn finish(
+        self,
+        cluster: &Cluster,
+        gaps: &Gaps,
+    ) -> Result<PartitionProduceResponse, Error> {
+        let result = match self.result {
+            Ok(batch) => batch.finish(cluster, gaps).await,
+            Err(error) => Err(error),
+        };
+        match self.place {
+            Some(Place { stream, sequences }) => stream.order_reply(sequences, result),
+            None => result,
+        }
+    }
+}
+
 impl Submitted {
     pub(crate) async fn finish(self, cluster: &Cluster, gaps: &Gaps) -> ProduceResponse {
-        let partition = async |(index, batch): (i32, Result<InFlight, Error>)| {
-            let result = async { batch?.finish(cluster, gaps).await }.await;
+        let partition = async |(index, entry): (i32, Entry)| {
+            let result = entry.finish(cluster, gaps).await;
             let (error_code, error_message) = status(&result);
             let mut it = result.unwrap_or_else(|error| refusal(error.0));
             (it.index, it.error_code, it.error_message) = (index, error_code, error_message);
@@ -427,11 +480,19 @@ fn refusal(code: Code) -> PartitionProduceResponse {
 mod tests {
     use super::*;
 
+    struct Unconnected;
+
+    impl Origin for Unconnected {
+        async fn relay(&self, _: bool, _: Option<OwnLeadership>) -> Relay {
+            unreachable!("the tests submit no batch")
+        }
+    }
+
     #[test]
     fn connections_remember_only_as_many_producers_as_the_budget_holds() {
         let mut budget = Budget::new(0);
         budget.producers = crate::budget::Pool::new(10 * STREAM_SIZE, 10 * STREAM_SIZE);
-        let mut connections = [(); 5].map(|()| Producer::new(&budget));
+        let mut connections = [(); 5].map(|()| Producer::new(&budget, Unconnected));
         for connection in &mut connections {
             (0..10).for_each(|id| drop(connection.stream((0, 1), id, 0)));
         }
@@ -443,7 +504,7 @@ mod tests {
     #[test]
     fn a_new_epoch_replaces_the_stream_of_the_one_before() {
         let budget = Budget::new(0);
-        let mut connection = Producer::new(&budget);
+        let mut connection = Producer::new(&budget, Unconnected);
         for (log, epoch) in [(1, 0), (2, 0), (1, 1), (1, 2)] {
             connection.stream((0, log), 7, epoch);
         }

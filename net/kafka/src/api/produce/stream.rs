@@ -1,9 +1,11 @@
 //! The sequences of an idempotent producer in one partition, and what it is told about a batch.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringwood_core::client::relay::ReplyOrder;
 use ringwood_core::limits::PRODUCER_WINDOW;
 use ringwood_core::log::block::batch as kafka;
 use ringwood_net::client::{AppendError, NotCommittedReason};
@@ -21,7 +23,7 @@ const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
 /// After this time, a client has sent a failed batch again, perhaps to another listener.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The memory of a [`Stream`], with its window and its entry in the map.
-pub(super) const STREAM_SIZE: usize = 288;
+pub(super) const STREAM_SIZE: usize = 304;
 
 /// The hash of a topic as requests name it, and a partition. Its log may not exist yet.
 pub(super) type Destination = (u64, i32);
@@ -37,6 +39,7 @@ pub(super) struct Stream {
     window: Arc<Semaphore>,
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
+    replies: Cell<ReplyOrder>,
     /// `None` if the stream lasts for only one batch.
     pub(super) hint: Option<Cell<Hint>>,
     _memory: Charge,
@@ -70,6 +73,7 @@ impl Stream {
             near: Cell::new(follows_epoch.then(|| (0, Instant::now()))),
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
+            replies: Cell::default(),
             hint,
             _memory: memory,
         }
@@ -114,8 +118,33 @@ impl Stream {
         failed.is_some_and(|(failed, at)| failed < sequence && at.elapsed() < RETRY_TIME_MAX)
     }
 
-    pub(super) fn on_refusal(&self, producer: kafka::Producer) {
-        self.on_failure(widen(producer.sequence, self.near.get().map_or(0, |it| it.0)));
+    /// Returns the batch's full sequence.
+    pub(super) fn on_refusal(&self, producer: kafka::Producer) -> u64 {
+        let sequence = widen(producer.sequence, self.near.get().map_or(0, |it| it.0));
+        self.on_failure(sequence);
+        sequence
+    }
+
+    /// Takes each result in the order of the replies, and returns what the producer is told.
+    pub(super) fn order_reply<T>(
+        &self,
+        sequences: Range<u64>,
+        mut result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut replies = self.replies.get();
+        match &result {
+            Ok(_) => {
+                if !replies.on_stored(sequences) {
+                    let cause =
+                        "the batch is stored, but an earlier one has to be sent again first";
+                    result = Err(Error::new(Code::NotEnoughReplicasAfterAppend, cause));
+                }
+            }
+            Err(error) if error.0.is_retriable() => replies.on_failure(sequences),
+            Err(_) => {}
+        }
+        self.replies.set(replies);
+        result
     }
 
     fn on_failure(&self, sequence: u64) {
@@ -183,6 +212,7 @@ pub(super) fn error_of(error: AppendError) -> Error {
         AppendError::NotCommitted(NotCommittedReason::UnknownLog) => Code::UnknownTopicOrPartition,
         AppendError::NotCommitted(NotCommittedReason::Malformed) => Code::InvalidRecord,
         AppendError::NotCommitted(NotCommittedReason::DiskFull) => Code::KafkaStorageError,
+        AppendError::Abandoned { may_be_stored: false } => Code::NotLeaderOrFollower,
         _ => Code::RequestTimedOut,
     };
     Error::new(code, error)

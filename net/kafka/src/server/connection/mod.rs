@@ -4,6 +4,7 @@
 mod consumer;
 mod enlist;
 mod incoming;
+mod sender;
 
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
@@ -17,16 +18,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
+use ringwood_core::id::Nanos;
+use ringwood_net::clock;
 use ringwood_net::security::handshake_failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, watch};
+use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 use self::consumer::Consumer;
 use self::enlist::Enlisted;
 use self::incoming::Incoming;
+use self::sender::{Prober, Sender};
 use crate::api::fetch::Fetched;
 use crate::api::produce::{Producer, Submitted};
 use crate::budget::throttle::{HEAD_SIZE, Metered, classify};
@@ -39,6 +43,7 @@ use crate::server::Broker;
 use crate::server::dispatch::{api_versions, is_change};
 use crate::server::relay::{awaits_rebalance, is_for_coordinator};
 use crate::server::stalls::Announced;
+use crate::server::stop::{LINGER_TIME, OwedReplies, OwedReply, linger};
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
@@ -59,6 +64,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// For the TLS handshake and the login together.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// While a batch waits, its connection is checked this often. Its end can hide behind unread requests.
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The content type of a TLS handshake record. No request is large enough to start with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -71,6 +78,15 @@ struct Connection<'a> {
     waits: RwLock<()>,
     /// A request may be waiting for its quota, so the connection is not idle.
     is_admitting: Cell<bool>,
+    sender: Sender<'a>,
+    owed: OwedReplies,
+}
+
+/// What the reply loop does next.
+enum Job<'a> {
+    Reply(Box<Queued<'a>>),
+    /// See [`sender`].
+    Probe(oneshot::Sender<()>),
 }
 
 /// A request that waits for its turn.
@@ -82,6 +98,7 @@ struct Queued<'a> {
     owner: Owner,
     memory: (Option<SemaphorePermit<'a>>, Charge),
     wait: Option<RwLockReadGuard<'a, ()>>,
+    owed: Option<OwedReply<'a>>,
 }
 
 enum Work {
@@ -102,7 +119,10 @@ pub(super) async fn serve(
 ) {
     let login = Login::new(&broker.gate, peer, port, Rc::clone(&is_pending));
     let overdue = async {
-        sleep(LOGIN_TIMEOUT).await;
+        tokio::select! {
+            () = sleep(LOGIN_TIMEOUT) => {}
+            () = broker.stopping.begun() => {}
+        }
         is_pending.get()
     };
     tokio::select! {
@@ -121,7 +141,7 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     }
     let (reader, writer) = stream.split();
     let incoming = &Incoming(reader.into());
-    match config {
+    let last_reply_at = match config {
         Some(config) if first == [HANDSHAKE_RECORD] => {
             let stream = tokio::io::join(incoming, writer);
             let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
@@ -136,18 +156,24 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
                 );
             }
             let (reader, writer) = tokio::io::split(stream);
-            serve_requests(broker, incoming, reader, writer, login).await;
+            serve_requests(broker, incoming, reader, writer, login).await
         }
         _ if login.port.accepts(Method::Plaintext, security) => {
             login.accept_plaintext();
-            serve_requests(broker, incoming, incoming, writer, login).await;
+            serve_requests(broker, incoming, incoming, writer, login).await
         }
         _ => {
             login.report("plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
             // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
             let _ = stream.try_read(&mut [0; 1024]);
             let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
+            Nanos(0)
         }
+    };
+    if broker.stopping.has_begun() {
+        let quiet_time = Duration::from_nanos(clock::now().since(last_reply_at).0);
+        let linger_time = broker.cluster.client().with_distance(LINGER_TIME);
+        linger(&mut stream, linger_time.saturating_sub(quiet_time)).await;
     }
     // Such a node sends its clients away, and only a reset makes all of them retry. If a new connection just ends,
     // franz-go assumes wrong TLS or SASL settings, and fails its records.
@@ -157,14 +183,14 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     Some(())
 }
 
-/// Any protocol error closes the connection, as it does in Kafka.
-async fn serve_requests(
-    broker: &Broker,
-    incoming: &Incoming<'_>,
+/// Any protocol error closes the connection, as it does in Kafka. Returns when the last reply was written.
+async fn serve_requests<'a>(
+    broker: &'a Broker,
+    incoming: &'a Incoming<'a>,
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     login: Login<'_>,
-) {
+) -> Nanos {
     let connection = Connection {
         broker,
         peer: login.peer,
@@ -172,20 +198,30 @@ async fn serve_requests(
         allowance: Semaphore::new(ALLOWANCE),
         waits: RwLock::new(()),
         is_admitting: Cell::new(false),
+        sender: Sender::new(broker, incoming),
+        owed: OwedReplies::default(),
     };
     let (queue, queued) = mpsc::channel(PIPELINE_COUNT_MAX);
     let (connected, disconnected) = watch::channel(());
     let receive = async {
         connection.receive(incoming, reader, login, queue).await;
+        connection.sender.on_closed();
         drop(connected);
         // The client may have closed only its own direction.
         sleep(TRANSFER_TIMEOUT).await;
+    };
+    let stop = async {
+        broker.stopping.begun().await;
+        connection.owed.until_none().await;
     };
     tokio::select! {
         biased;
         () = receive => {}
         _ = connection.reply(incoming, writer, queued, disconnected) => {}
+        () = stop => {}
     }
+    connection.sender.on_closed();
+    connection.sender.written_at()
 }
 
 impl Connection<'_> {
@@ -209,9 +245,11 @@ impl Connection<'_> {
         incoming: &Incoming<'_>,
         reader: impl AsyncRead + Unpin,
         mut login: Login<'_>,
-        queue: mpsc::Sender<Box<Queued<'a>>>,
+        queue: mpsc::Sender<Job<'a>>,
     ) -> Option<()> {
-        let (broker, mut producer) = (self.broker, Producer::new(&self.broker.budget));
+        let broker = self.broker;
+        let prober = Prober { sender: &self.sender, queue: &queue };
+        let mut producer = Producer::new(&broker.budget, prober);
         let (mut enlisted, mut produced) = (Enlisted::default(), None);
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
@@ -266,7 +304,12 @@ impl Connection<'_> {
             let mut memory = self.reserve(reserved, login.owner().as_ref()).await?;
             let bytes =
                 self.transfer(&owner, size, read_exact(head.chain(&mut reader), size)).await?;
+            if broker.stopping.has_begun() {
+                // An end of this loop would abandon the requests that are already accepted.
+                std::future::pending::<()>().await;
+            }
             let received_at = Instant::now();
+            self.sender.on_request();
             let (header, mut body) = request::decode_header(bytes.clone())
                 .map_or_else(|cause| self.refuse(&cause), Some)?;
             // The records of a Produce request must not outlast their append.
@@ -275,6 +318,8 @@ impl Connection<'_> {
                 login.report("it sent another request during its login");
                 return None;
             }
+            let waits = header.key == ApiKey::Fetch || awaits_rebalance(header.key);
+            let owed = if waits { None } else { Some(self.owed.add()) };
             let work = match header.key {
                 ApiKey::ApiVersions => Work::ApiVersions,
                 ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
@@ -296,6 +341,7 @@ impl Connection<'_> {
                                 None => Ok(()),
                             };
                             let (cluster, is_covered) = (&broker.cluster, memory.0.is_some());
+                            self.sender.on_produce_started();
                             let submitted =
                                 producer.submit(cluster, user, request, added, is_covered).await;
                             memory.1.set(elements);
@@ -310,7 +356,6 @@ impl Connection<'_> {
                 }
                 _ => Work::Query(body, login.user()?.clone(), bytes?),
             };
-            let waits = header.key == ApiKey::Fetch || awaits_rebalance(header.key);
             let queued = Queued {
                 wait: waits.then(|| self.waits.try_read().ok()).flatten(),
                 metered,
@@ -319,8 +364,9 @@ impl Connection<'_> {
                 work,
                 owner,
                 memory,
+                owed,
             };
-            queue.send(Box::new(queued)).await.ok()?;
+            queue.send(Job::Reply(Box::new(queued))).await.ok()?;
             self.is_admitting.set(false);
         }
     }
@@ -372,13 +418,14 @@ impl Connection<'_> {
         &self,
         incoming: &Incoming<'_>,
         mut writer: impl AsyncWrite + Unpin,
-        mut queued: mpsc::Receiver<Box<Queued<'_>>>,
+        mut queued: mpsc::Receiver<Job<'_>>,
         mut disconnected: watch::Receiver<()>,
     ) -> Option<()> {
         let (broker, mut announced) = (self.broker, None);
         let (mut consumer, mut has_left) = (Consumer::new(broker), disconnected.clone());
         // Moving a deadline further is much cheaper than a new timer.
         let mut idle = pin!(sleep(IDLE_TIMEOUT));
+        let mut close_check = pin!(sleep(CLOSE_CHECK_INTERVAL));
         loop {
             idle.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
             let next = tokio::select! {
@@ -393,7 +440,16 @@ impl Connection<'_> {
                     return None;
                 }
             };
-            let Queued { metered, received_at, header, work, owner, memory, wait } = *next;
+            let next = match next {
+                Job::Reply(next) => *next,
+                Job::Probe(done) => {
+                    let probe = self.sender.probe(&mut writer, done);
+                    Box::pin(self.transfer(&Owner::Anonymous, 0, probe)).await?;
+                    continue;
+                }
+            };
+            let Queued { metered, received_at, header, work, owner, memory, wait, owed: _owed } =
+                next;
             let requests = &self.broker.counters.requests;
             let count =
                 || requests.record(header.key as i16, header.error.get(), received_at.elapsed());
@@ -414,7 +470,21 @@ impl Connection<'_> {
                 Work::Produce(mut submitted) => {
                     _window = std::mem::take(&mut submitted.window);
                     let wants_reply = submitted.wants_reply;
-                    let mut response = submitted.finish(&broker.cluster, &broker.gaps).await;
+                    let watch_close = async {
+                        loop {
+                            close_check.as_mut().await;
+                            close_check.as_mut().reset(Instant::now() + CLOSE_CHECK_INTERVAL);
+                            if incoming.is_closed() {
+                                self.sender.on_closed();
+                            }
+                        }
+                    };
+                    let mut response = tokio::select! {
+                        biased;
+                        response = submitted.finish(&broker.cluster, &broker.gaps) => response,
+                        never = watch_close => never,
+                    };
+                    self.sender.on_produce_finished();
                     response
                         .node_endpoints
                         .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
@@ -472,6 +542,7 @@ impl Connection<'_> {
             };
             drop(wait);
             count();
+            let frame = self.sender.on_reply(frame)?;
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let (size, written_size) = (frame.len(), Cell::new(0));
             let charge = RefCell::new(charge);

@@ -1,0 +1,277 @@
+//! The rules for relayed appends: the batches that a node's Kafka listener appends for a producer.
+//!
+//! A producer that gives up on a request closes its connection, and continues at another broker. Its old request
+//! must then not be stored behind its later records. In Kafka, only the leader stores a batch, so a replaced leader
+//! refuses such a request. A listener also forwards batches, so each relayed append has a [`Reach`]:
+//!
+//! ```text
+//!               the connection closes,                the producer is told
+//!               or this process pauses                that the batch failed
+//!   AnyLeader ─────────────────────────▶ OwnNode ─────────────────────────▶ Nowhere
+//! ```
+//!
+//! The reach only narrows. The client ends an append that it would have to send beyond its reach. An attempt that
+//! is already in flight runs its course, so the appends behind it are not disturbed.
+//!
+//! [`Presence`] gives a batch its first reach. [`ReplyOrder`] and [`compare_records`] decide whether a batch may be
+//! acknowledged.
+
+use std::ops::Range;
+
+use super::{Message, StoredMessage};
+use crate::bugs::{self, Bug};
+use crate::id::{GroupId, Nanos, Term};
+
+/// No producer is assumed to give up on a request sooner. Callers add the distance between the nodes.
+pub const PRODUCER_TIMEOUT_MIN: Nanos = Nanos::from_millis(1_000);
+
+/// The nodes to which a relayed append may still be sent, from the widest to the narrowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// Its producer waits for it.
+    AnyLeader,
+    /// Its producer may have left. As in Kafka, it is stored only if the listener's own node leads.
+    OwnNode,
+    /// It is not sent again.
+    Nowhere,
+}
+
+/// On whose behalf an append is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relay {
+    /// The number of the producer's connection.
+    pub sender: u64,
+    /// False for `acks=0`. Such a producer never gives up, and may close its connection at once.
+    pub expects_reply: bool,
+    /// When the producer was last known to be connected. A pause of this process after that time narrows the reach.
+    pub heard_at: Nanos,
+    /// Where the append may be sent.
+    pub reach: Reach,
+}
+
+/// An event that narrows the reach of a sender's appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Abandonment {
+    /// The sender's connection has closed.
+    Closed {
+        /// The number of that connection.
+        sender: u64,
+    },
+    /// The sender is told that its batches for one log have failed.
+    Failed {
+        /// The number of its connection.
+        sender: u64,
+        /// That log.
+        group: GroupId,
+    },
+}
+
+impl Relay {
+    /// Applies an event to an append for `log`.
+    pub fn abandon(&mut self, log: GroupId, event: Abandonment) {
+        match event {
+            Abandonment::Closed { sender } if sender == self.sender => self.keep_on_own_node(),
+            Abandonment::Failed { sender, group } if sender == self.sender && group == log => {
+                self.reach = Reach::Nowhere;
+            }
+            _ => {}
+        }
+    }
+
+    /// The process was paused, and has run again since `resumed_at`.
+    pub(super) fn on_pause(&mut self, resumed_at: Nanos) {
+        if self.heard_at.after(PRODUCER_TIMEOUT_MIN) < resumed_at {
+            self.keep_on_own_node();
+        }
+    }
+
+    fn keep_on_own_node(&mut self) {
+        if self.expects_reply && !bugs::is_on(Bug::AbandonedBatchForwarded) {
+            self.reach = self.reach.max(Reach::OwnNode);
+        }
+    }
+}
+
+/// Notices that the process has been paused. It has then seen neither elections nor closed connections.
+#[derive(Debug)]
+pub(super) struct PauseWatch {
+    awake_at: Nanos,
+    /// When the latest pause ended.
+    resumed_at: Nanos,
+}
+
+impl PauseWatch {
+    /// An idle client wakes this often, so that a longer gap is a pause.
+    const INTERVAL: Nanos = Nanos::from_millis(250);
+
+    pub(super) fn new(now: Nanos) -> Self {
+        Self { awake_at: now, resumed_at: Nanos(0) }
+    }
+
+    pub(super) fn deadline(&self) -> Nanos {
+        self.awake_at.after(Self::INTERVAL)
+    }
+
+    pub(super) fn resumed_at(&self) -> Nanos {
+        self.resumed_at
+    }
+
+    /// Returns whether a pause ends now.
+    pub(super) fn on_awake(&mut self, now: Nanos) -> bool {
+        let was_paused = now.since(self.deadline()) > PRODUCER_TIMEOUT_MIN;
+        if was_paused {
+            self.resumed_at = now;
+        }
+        self.awake_at = self.awake_at.max(now);
+        was_paused
+    }
+}
+
+/// Since when, and in which term, the listener's own node has led a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OwnLeadership {
+    /// When the node was elected.
+    pub since: Nanos,
+    /// The term of that election.
+    pub term: Term,
+}
+
+/// What a listener does with a batch that is ready to be appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Submit it.
+    Submit(Reach),
+    /// First find out whether the producer's socket is still open, and then ask again.
+    Probe,
+}
+
+/// What a listener knows about the producer at the other end of one connection.
+///
+/// After a silence, a request can be of any age: the kernel of a producer that has long closed its socket still
+/// delivers the request when the network heals, and the end of the stream may come much later.
+#[derive(Clone, Copy, Debug)]
+pub struct Presence {
+    heard_at: Nanos,
+    /// The start of the earliest silence after which the producer has not been seen to be connected.
+    silent_since: Option<Nanos>,
+}
+
+impl Presence {
+    /// The state of a connection that is accepted now.
+    #[must_use]
+    pub fn new(now: Nanos) -> Self {
+        Self { heard_at: now, silent_since: None }
+    }
+
+    /// When the producer was last known to be connected.
+    #[must_use]
+    pub fn heard_at(&self) -> Nanos {
+        self.silent_since.unwrap_or(self.heard_at)
+    }
+
+    /// Whether the producer may have given up before `now`.
+    #[must_use]
+    pub fn is_in_doubt(&self, now: Nanos, timeout: Nanos) -> bool {
+        self.silent_since.is_some() || now.since(self.heard_at) > timeout
+    }
+
+    /// A request has arrived, or has finished a wait. `timeout` is the shortest in which its producer gives up.
+    pub fn on_request(&mut self, now: Nanos, timeout: Nanos) {
+        assert!(now >= self.heard_at, "time goes backwards");
+        if self.is_in_doubt(now, timeout) {
+            self.silent_since.get_or_insert(self.heard_at);
+        }
+        self.heard_at = now;
+    }
+
+    /// The producer's socket has accepted bytes that were written at this time. A closed socket accepts none.
+    pub fn on_delivered(&mut self, written_at: Nanos) {
+        if written_at >= self.heard_at {
+            *self = Self::new(written_at);
+        }
+    }
+
+    /// `leadership` is `None` if another node leads the batch's log.
+    #[must_use]
+    pub fn admit(&self, is_closed: bool, leadership: Option<OwnLeadership>) -> Admission {
+        if bugs::is_on(Bug::AbandonedBatchForwarded) {
+            return Admission::Submit(Reach::AnyLeader);
+        }
+        // Another leader may then have stored the producer's later records.
+        let may_be_overtaken = self
+            .silent_since
+            .is_some_and(|silent_since| leadership.is_none_or(|own| own.since > silent_since));
+        match (is_closed, may_be_overtaken) {
+            (false, false) => Admission::Submit(Reach::AnyLeader),
+            (false, true) => Admission::Probe,
+            (true, false) => Admission::Submit(Reach::OwnNode),
+            (true, true) => Admission::Submit(Reach::Nowhere),
+        }
+    }
+}
+
+/// Keeps a batch's success from vouching for the failed batch before it.
+///
+/// librdkafka takes a success for that of all earlier batches. But other records can fill the earlier sequences,
+/// such as those of an aborted transaction. So a batch that directly follows a failure fails once too, and the
+/// producer sends both again. Call it for one producer and log, in the order of the replies.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplyOrder {
+    /// The sequence after the batch of the previous reply, if that was a failure.
+    failed_end: Option<u64>,
+}
+
+impl ReplyOrder {
+    /// The batch with these sequences gets an error after which its producer retries.
+    pub fn on_failure(&mut self, sequences: Range<u64>) {
+        assert!(!sequences.is_empty(), "a batch has a record");
+        self.failed_end = Some(sequences.end);
+    }
+
+    /// The batch is stored. Returns whether its producer may be told so.
+    #[must_use]
+    pub fn on_stored(&mut self, sequences: Range<u64>) -> bool {
+        let follows_failure = self.failed_end.take() == Some(sequences.start);
+        if follows_failure && !bugs::is_on(Bug::AcknowledgedBehindFailure) {
+            self.on_failure(sequences);
+            return false;
+        }
+        true
+    }
+}
+
+/// How a batch relates to the records that are stored under its sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The batch is a retry. Only its timestamps or its compression differ.
+    Same,
+    /// The producer has used the sequence again, for other records.
+    Different,
+    /// Retention or compaction has removed all of the stored records.
+    Removed,
+}
+
+/// Compares a batch with what is left of the one at `first_offset`. `stored` may hold other offsets too.
+#[must_use]
+pub fn compare_records(
+    sent: &[Message],
+    first_offset: u64,
+    stored: &[StoredMessage],
+) -> Comparison {
+    let mut comparison = Comparison::Removed;
+    for StoredMessage { offset, message, .. } in stored {
+        let position = offset.checked_sub(first_offset);
+        let Some(sent) = position.and_then(|position| sent.get(position as usize)) else {
+            continue;
+        };
+        if sent.key != message.key || sent.value != message.value || sent.headers != message.headers
+        {
+            return Comparison::Different;
+        }
+        comparison = Comparison::Same;
+    }
+    comparison
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,147 @@
+//! Relayed appends stay within their reach, and their end disturbs no other append.
+
+use super::*;
+use crate::client::relay::{Abandonment, Reach, Relay};
+use crate::id::Term;
+
+const SILENCE_MAX: Nanos = Nanos::from_millis(1_000);
+const NOT_FORWARDED: Option<Outcome> = Some(Outcome::NotCommitted(Reason::NotLeader));
+
+impl Harness {
+    /// The client of a listener on `own_node`. A leads.
+    fn listener(own_node: NodeId) -> (Self, ConnectionId) {
+        let (mut harness, a) = Self::led();
+        harness.client.prefer_node(own_node);
+        harness.client.watch_pauses(harness.now);
+        (harness, a)
+    }
+
+    /// The token is also the sender.
+    fn relay_with(&mut self, token: u64, change: impl FnOnce(&mut Relay, &mut Term)) {
+        let now = self.now;
+        let mut relay =
+            Relay { sender: token, expects_reply: true, heard_at: now, reach: Reach::AnyLeader };
+        let mut own_term = Term(0);
+        change(&mut relay, &mut own_term);
+        let options = Options { relay: Some(relay), own_term, ..Options::default() };
+        let records = Records::one(Bytes::from(token.to_string())).unwrap();
+        self.client.submit(now, GROUP, (token, now, now), records, options, &mut self.effects);
+        self.drain();
+    }
+
+    fn relay(&mut self, token: u64) {
+        self.relay_with(token, |_, _| {});
+    }
+
+    fn abandon(&mut self, event: Abandonment, silence_max: Nanos) {
+        self.client.abandon(self.now, event, silence_max, &mut self.effects);
+        self.drain();
+    }
+}
+
+#[test]
+fn the_batch_of_a_closed_connection_is_stored_only_by_the_own_node() {
+    for (own_node, is_sent) in [(A, true), (C, false)] {
+        let (mut harness, _) = Harness::listener(own_node);
+        harness.relay_with(1, |relay, _| relay.reach = Reach::OwnNode);
+        assert_eq!(harness.sent.len(), usize::from(is_sent));
+        assert_eq!(harness.outcome_of(1), if is_sent { None } else { NOT_FORWARDED });
+    }
+}
+
+#[test]
+fn an_election_that_the_route_has_missed_does_not_bar_the_own_node() {
+    let (mut harness, _) = Harness::listener(B);
+    harness.relay_with(1, |relay, own_term| (relay.reach, *own_term) = (Reach::OwnNode, Term(2)));
+    harness.fail_over_to_b();
+    assert_eq!(harness.outcome_of(1), None);
+}
+
+#[test]
+fn an_attempt_in_flight_runs_its_course() {
+    let (mut harness, a) = Harness::listener(C);
+    harness.relay(1);
+    harness.relay(2);
+    harness.abandon(Abandonment::Failed { sender: 1, group: GROUP }, SILENCE_MAX);
+    for token in [1, 2] {
+        let (_, append) = harness.take_append();
+        harness.reply(a, &committed(append.request, token, 1));
+        assert!(is_committed(harness.outcome_of(token), token));
+    }
+    // The reply has shown that the connection works.
+    harness.relay(3);
+    harness.pass(ms(1_500));
+    assert!(harness.closed.is_empty());
+}
+
+#[test]
+fn the_appends_behind_a_refused_one_continue_in_a_new_epoch() {
+    let (mut harness, a) = Harness::listener(A);
+    harness.relay(1);
+    harness.relay(2);
+    harness.abandon(Abandonment::Closed { sender: 1 }, SILENCE_MAX);
+    for _ in 0..2 {
+        let (_, append) = harness.take_append();
+        harness.reply(a, &refused(append.request, Reason::NotLeader, 2, Some(B)));
+    }
+    let b = harness.fail_over_to_b();
+    let (_, append) = harness.take_append();
+    assert_eq!((append.epoch, append.sequence, append.record_count), (1, 0, 1));
+    harness.reply(b, &committed(append.request, 0, 2));
+    assert_eq!(harness.outcome_of(1), NOT_FORWARDED);
+    assert!(is_committed(harness.outcome_of(2), 0));
+}
+
+#[test]
+fn the_appends_behind_an_uncertain_one_are_retried_as_before() {
+    let (mut harness, a) = Harness::listener(C);
+    harness.relay(1);
+    harness.relay(2);
+    harness.sent.clear();
+    harness.abandon(Abandonment::Closed { sender: 1 }, SILENCE_MAX);
+    harness.close(a);
+    let b = harness.fail_over_to_b();
+    let (_, append) = harness.take_append();
+    assert_eq!((append.epoch, append.sequence), (0, 1));
+    harness.reply(b, &committed(append.request, 1, 2));
+    assert_eq!(harness.outcome_of(1), Some(Outcome::Unknown));
+    assert!(is_committed(harness.outcome_of(2), 1));
+}
+
+#[test]
+fn only_a_silent_connection_that_carries_an_abandoned_append_to_another_node_is_closed() {
+    let far = ms(2_600);
+    for (own_node, sender, silence_max, is_closed) in [
+        (C, 1, SILENCE_MAX, true),
+        (C, 1, far, false),
+        (C, 2, SILENCE_MAX, false),
+        (A, 1, SILENCE_MAX, false),
+    ] {
+        let (mut harness, a) = Harness::listener(own_node);
+        harness.relay(1);
+        harness.pass(ms(500));
+        harness.abandon(Abandonment::Failed { sender, group: GROUP }, silence_max);
+        assert!(harness.closed.is_empty());
+        harness.pass(ms(1_000));
+        assert_eq!(harness.closed.contains(&a), is_closed, "{own_node} {sender} {silence_max:?}");
+        assert_eq!(harness.outcome_of(1), is_closed.then_some(Outcome::Unknown));
+    }
+}
+
+#[test]
+fn a_pause_keeps_the_earlier_batches_from_other_nodes() {
+    let (mut harness, a) = Harness::listener(C);
+    let before_pause = harness.now;
+    // Idle time is no pause.
+    harness.pass(ms(3_000));
+    harness.relay_with(1, |relay, _| relay.heard_at = before_pause);
+    let (_, append) = harness.take_append();
+
+    harness.now = harness.now.after(ms(1_300));
+    harness.reply(a, &refused(append.request, Reason::Overloaded, 1, None));
+    harness.relay_with(2, |relay, _| relay.heard_at = before_pause);
+    harness.relay_with(3, |relay, _| (relay.heard_at, relay.expects_reply) = (before_pause, false));
+    harness.relay(4);
+    let outcomes = [1, 2, 3, 4].map(|token| harness.outcome_of(token));
+    assert_eq!(outcomes, [NOT_FORWARDED, NOT_FORWARDED, None, None]);
+}

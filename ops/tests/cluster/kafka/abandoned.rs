@@ -1,0 +1,96 @@
+//! A request whose producer has left is not stored behind that producer's later records.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, produce, record};
+use ringwood_testing::{eventually, unused_address};
+use rustix::process::Signal;
+
+use super::Brokers;
+
+/// Longer than a listener assumes a producer to wait, and than the shortest pause that it notices.
+const SILENCE: Duration = Duration::from_millis(1_500);
+
+/// Three brokers with the partition `t-0`, and the address of the metrics of `n1`.
+fn start(leader: &str) -> (Brokers, String) {
+    let mut brokers = Brokers::start(3, "--no-balance");
+    let http = unused_address();
+    brokers.fleet.kill("n1");
+    brokers.serve_args = format!("--no-balance --http {http}");
+    brokers.serve("n1");
+    brokers.connect("n2").create("t", 1, 3, &[]);
+    lead(&brokers, leader);
+    (brokers, http)
+}
+
+fn lead(brokers: &Brokers, leader: &str) {
+    eventually("the leader is chosen", || {
+        brokers.fleet.succeeds(&format!("leader transfer t-0 {leader} --yes"))
+            && brokers.fleet.leader_of("t-0") == leader
+    });
+}
+
+fn store(raw: &mut Raw, value: &'static str) {
+    eventually("the record is stored", || raw.produce("t", 0, record(value)).error_code == 0);
+}
+
+/// The partition's values, without the repetitions of a retry.
+fn stored(brokers: &Brokers) -> String {
+    let text = brokers.fleet.run("read t-0");
+    let mut values = Vec::from_iter(text.lines());
+    values.dedup();
+    values.join(" ")
+}
+
+#[test]
+fn a_returning_broker_does_not_forward_the_request_of_a_closed_connection() {
+    for leader in ["n1", "n2"] {
+        let (brokers, http) = start(leader);
+        let mut closed = brokers.connect("n1");
+        let address = &brokers.addresses["n1"];
+        let mut backlogged = Raw::try_connect(address, Duration::from_secs(2)).unwrap();
+        let mut waiting = brokers.connect("n1");
+        for raw in [&mut closed, &mut backlogged, &mut waiting] {
+            store(raw, "first");
+        }
+
+        brokers.fleet.signal("n1", Signal::STOP);
+        closed.send(9, &produce("t", 0, record("old")));
+        // The end of this stream waits behind more than the sockets can buffer.
+        backlogged.send(9, &produce("t", 0, record("old")));
+        backlogged.send(9, &produce("t", 0, record(vec![0; 30 << 20])));
+        drop((closed, backlogged));
+        store(&mut brokers.connect("n3"), "new");
+        sleep(SILENCE);
+        brokers.fleet.signal("n1", Signal::CONT);
+
+        eventually("both old batches are abandoned or stored", || {
+            scrape(&http)["kafka_abandoned_batches_total"] == 2.0 || stored(&brokers) != "first new"
+        });
+        store(&mut waiting, "last");
+        assert_eq!(stored(&brokers), "first new last");
+    }
+}
+
+#[test]
+fn a_leader_stores_the_request_of_a_closed_connection_and_another_broker_serves_an_idle_producer() {
+    let (brokers, http) = start("n2");
+    let mut idle = brokers.connect("n1");
+    store(&mut idle, "first");
+    let probes = || scrape(&http)["kafka_producer_probes_total"];
+    let probes_before = probes();
+    sleep(SILENCE);
+    assert_eq!(idle.produce("t", 0, record("idle")).error_code, 0);
+    assert_eq!(probes(), probes_before + 1.0);
+
+    // A producer that expects no reply may leave at once, at any broker.
+    brokers.connect("n1").send(9, &produce("t", 0, record("unanswered")).with_acks(0));
+    eventually("the record is stored", || stored(&brokers) == "first idle unanswered");
+
+    // The listener's client has last sent to the former leader.
+    lead(&brokers, "n1");
+    brokers.connect("n1").send(9, &produce("t", 0, record("closed")));
+    eventually("the record is stored", || stored(&brokers) == "first idle unanswered closed");
+}
