@@ -117,7 +117,8 @@ impl Coordinator {
         let init = Init {
             timeout,
             timeout_max: self.options.transaction_timeout_max.as_millis() as i32,
-            expected: Some(*producer).filter(|it| *it != Producer::NONE),
+            // No producer is given the id 0, and @platformatic/kafka names it while it has none.
+            expected: Some(*producer).filter(|it| *it != Producer::NONE && it.id != 0),
             new_id: new_producer_id(),
             origin: self.origin(),
             owner: owner(user),
