@@ -97,8 +97,10 @@ impl Level {
     pub const V4: Self = Self(4);
     /// Release 0.1.5: segments that name ranges in shared journal files.
     pub const V5: Self = Self(5);
+    /// Release 0.1.7: recorded topics, and defaults for new topics.
+    pub const V6: Self = Self(6);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::V5;
+    pub const LATEST: Self = Self::V6;
 }
 
 /// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.

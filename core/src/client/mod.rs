@@ -203,7 +203,7 @@ impl Client {
         self.session.conflict()
     }
 
-    /// Offers wire versions 2 to 6, and so connects to each log's own shard. The caller must pass
+    /// Offers wire versions 2 to 7, and so connects to each log's own shard. The caller must pass
     /// version 2 messages to [`step_v2`](Self::step_v2).
     #[doc(hidden)]
     pub fn enable_v2(&mut self) {

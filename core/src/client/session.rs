@@ -181,7 +181,7 @@ impl Session {
     }
 
     pub(super) fn enable_v2(&mut self) {
-        self.version_max = v2::VERSION_6;
+        self.version_max = v2::VERSION_7;
     }
 
     pub(super) fn settings(&self) -> &BTreeMap<NodeId, Settings> {

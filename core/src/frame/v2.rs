@@ -45,6 +45,9 @@ pub const VERSION_5: u8 = 5;
 /// The same from a node or a client that supports feature level 5.
 #[doc(hidden)]
 pub const VERSION_6: u8 = 6;
+/// The same from a node or a client that supports feature level 6.
+#[doc(hidden)]
+pub const VERSION_7: u8 = 7;
 
 /// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;

@@ -62,7 +62,7 @@ pub struct Setup {
 impl Default for Setup {
     fn default() -> Self {
         Self {
-            wire_version: v2::VERSION_6,
+            wire_version: v2::VERSION_7,
             has_short_turns: true,
             balances_leaders: true,
             awaits_founders: false,

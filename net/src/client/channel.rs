@@ -59,7 +59,7 @@ impl Channel {
         progress: Progress,
     ) -> io::Result<Self> {
         let mut connection =
-            Connection::dial(address, cluster, tls, v2::VERSION_6, Duration::MAX, progress).await?;
+            Connection::dial(address, cluster, tls, v2::VERSION_7, Duration::MAX, progress).await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,

@@ -15,7 +15,7 @@ pub(super) const FORMAT_MAX: u32 = format_for(Level::LATEST);
 /// The directory has a catalog. `logs` is as in format 1 or 2, or empty if the node joined later.
 pub(super) const FORMAT_CATALOG: u32 = 3;
 
-/// The format of a directory whose catalog may reach this feature level. Formats 4 to 7 are laid out as 3.
+/// The format of a directory whose catalog may reach this feature level. Formats 4 to 8 are laid out as 3.
 pub(super) const fn format_for(level: Level) -> u32 {
     FORMAT_CATALOG + level.0.saturating_sub(Level::V1.0) as u32
 }

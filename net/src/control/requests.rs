@@ -10,7 +10,7 @@ use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
 use ringwood_core::frame::v2::{
-    CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6,
+    CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6, VERSION_7,
 };
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
@@ -75,6 +75,9 @@ impl Control {
         };
         let level = self.catalog().topology().level;
         // It would write a directory that no release opens.
+        if is_join && level >= Level::V6 && caller.greeting.version < VERSION_7 {
+            return too_old("0.1.7");
+        }
         if is_join && level >= Level::V5 && caller.greeting.version < VERSION_6 {
             return too_old("0.1.5");
         }

@@ -72,14 +72,14 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     assert_eq!(refusal(&mut other_cluster), RefusedReason::WrongCluster);
 
     let mut too_new = Wire::connect(&endpoint);
-    too_new.send(&Hello { version_min: 7, version_max: 9, ..hello() });
+    too_new.send(&Hello { version_min: 8, version_max: 9, ..hello() });
     assert_eq!(refusal(&mut too_new), RefusedReason::UnsupportedVersion);
 
     let mut unknown_peer = Wire::connect(&endpoint);
     unknown_peer.send(&Hello {
         node: 77,
         lane: Lane::Data.code(),
-        version_max: v2::VERSION_6,
+        version_max: v2::VERSION_7,
         ..hello()
     });
     unknown_peer.send_bytes(&expect(1).frame(ClusterTag::UNKNOWN));
@@ -215,7 +215,7 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
         life: pins.life(),
         starts: vec![pins.starts[0].number],
         lane: lane.code(),
-        version_max: v2::VERSION_6,
+        version_max: v2::VERSION_7,
         ..hello()
     });
     let (tag, node) = (ClusterTag::of(identity.cluster), identity.voters[0].id.0);

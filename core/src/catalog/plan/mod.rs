@@ -532,14 +532,14 @@ impl Planner<'_> {
             let reason = format!("cannot upgrade {node}");
             return Err(Refusal::new(Check::Unreachable, reason, "repair it first"));
         }
-        self.step("mark every data directory as format 7");
+        self.step("mark every data directory as format 8");
         if !topology.has_catalog() {
             self.step("start the catalog");
         }
         self.step(format!("raise the feature level from {} to {}", topology.level.0, level.0));
         self.plan
             .warnings
-            .push("releases before 0.1.5 cannot open the data directories afterwards".into());
+            .push("releases before 0.1.7 cannot open the data directories afterwards".into());
         Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
     }
 }

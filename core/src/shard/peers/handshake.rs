@@ -85,6 +85,7 @@ impl Handshake {
     pub(super) fn versions(&self, lane: Lane, level: Level) -> (u8, u8) {
         match lane {
             Lane::Client => (WIRE_VERSION, self.version_max),
+            _ if level >= Level::V6 => (v2::VERSION_7, self.version_max),
             _ if level >= Level::V5 => (v2::VERSION_6, self.version_max),
             _ if level >= Level::V4 => (v2::VERSION_5, self.version_max),
             _ if level >= Level::V3 => (v2::VERSION_4, self.version_max),

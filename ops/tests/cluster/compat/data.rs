@@ -286,8 +286,8 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
         drop(served);
         let before = contents(dir);
         for (old, cause) in [
-            (first, "format 7 is not known to this version"),
-            (second, "format 7 was written by a newer release"),
+            (first, "format 8 is not known to this version"),
+            (second, "format 8 was written by a newer release"),
         ] {
             for verb in ["serve", "unpin --node n1"] {
                 let mut refused = command("timeout", "60");

@@ -6,7 +6,7 @@ mod data;
 mod features;
 mod grants;
 mod level_3;
-mod level_5;
+mod level_6;
 mod upgrade;
 
 use std::ops::Range;

@@ -150,7 +150,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
 
     let (address, member) = (unused_address(), &nodes.addresses[0]);
     let mut join = command(old, &format!("init --node n4 --address {address} --join {member}"));
-    exits(join.arg(home.path().join("n4")), "", 5, "0.1.5");
+    exits(join.arg(home.path().join("n4")), "", 5, "0.1.7");
 
     // A node of 0.1.1 under a member's name is refused for its version.
     served.pop().unwrap().end();
@@ -162,7 +162,7 @@ fn a_0_1_1_cluster_keeps_its_lease_and_changes_through_a_rollback_and_an_upgrade
     let stale =
         start(command(old, "serve --spin never").arg(dir).stderr(File::create(&log).unwrap()));
     eventually("the old node is refused", || {
-        fs::read_to_string(&log).unwrap().contains("speaks wire version 6")
+        fs::read_to_string(&log).unwrap().contains("speaks wire version 7")
     });
     drop(stale);
     served.push(nodes.serve(current(), 2, "--spin never"));
@@ -176,7 +176,7 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
     let warning = stderr(&fleet.output("cluster upgrade")).to_string();
-    assert!(warning.contains("level stays below 5"), "{warning}");
+    assert!(warning.contains("level stays below 6"), "{warning}");
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();

@@ -1,4 +1,4 @@
-//! Feature level 5: when a cluster reaches it, and what release 0.1.4 can do from then on.
+//! Feature level 6: when a cluster reaches it, and what release 0.1.6 can do from then on.
 
 use std::fs::{self, File};
 
@@ -31,24 +31,24 @@ fn assert_refuses_directory(fleet: &mut Fleet, name: &str, old: &str) {
     let output = feed(command("timeout", "60").args([old, "serve"]).arg(&dir), b"");
     assert!(
         output.status.code() == Some(5)
-            && stderr(&output).contains("format 7 was written by a newer release"),
+            && stderr(&output).contains("format 8 was written by a newer release"),
         "{output:?}"
     );
     assert_eq!(contents(&dir), before);
 }
 
 #[test]
-fn a_new_cluster_starts_at_level_5_and_serves_0_1_4_only_as_a_client() {
-    let Some(old) = release("0.1.4") else { return };
+fn a_new_cluster_starts_at_level_6_and_serves_0_1_6_only_as_a_client() {
+    let Some(old) = release("0.1.6") else { return };
     let mut fleet = Fleet::init_with(current(), 1, "--logs a --shards 1");
     fleet.serve("n1", "");
     fleet.await_health();
-    assert_eq!(level(&fleet), 5);
+    assert_eq!(level(&fleet), 6);
 
     fleet.binary = old.clone();
     let (address, member) = (unused_address(), &fleet.addresses["n1"]);
     let join = format!("init n2 --node n2 --address {address} --join {member}");
-    fleet.fails(5, &join, "install 0.1.5 or later");
+    fleet.fails(5, &join, "install 0.1.7 or later");
     assert!(!fleet.run("member list").contains("n2"));
     fleet.feed("append a", "kept\n");
     fleet.run("backup create first");
@@ -60,13 +60,13 @@ fn a_new_cluster_starts_at_level_5_and_serves_0_1_4_only_as_a_client() {
     let mut restored = Fleet::restore(&backup, &[unused_address()], "");
     restored.serve("n1", "");
     restored.await_records("a", "kept\n");
-    assert_eq!(level(&restored), 5);
+    assert_eq!(level(&restored), 6);
     assert_refuses_directory(&mut fleet, "n1", &old);
 }
 
 #[test]
-fn the_upgrade_waits_for_the_last_0_1_4_node_and_then_shuts_that_release_out() {
-    let Some(old) = release("0.1.4") else { return };
+fn the_upgrade_waits_for_the_last_0_1_6_node_and_then_shuts_that_release_out() {
+    let Some(old) = release("0.1.6") else { return };
     let mut fleet = Fleet::start_with(&old, 3, "--logs a --shards 1");
     fleet.await_health();
     for name in ["n1", "n2"] {
@@ -78,10 +78,10 @@ fn the_upgrade_waits_for_the_last_0_1_4_node_and_then_shuts_that_release_out() {
     let refused = feed(upgrade.arg(&new_node), b"");
     assert!(
         stderr(&refused).contains("n3 is down, or runs an older release")
-            || stderr(&refused).contains("level stays below 5"),
+            || stderr(&refused).contains("level stays below 6"),
         "{refused:?}"
     );
-    assert_eq!(level(&fleet), 4);
+    assert_eq!(level(&fleet), 5);
     for (name, binary) in [("n1", &*old), ("n1", current())] {
         restart(&mut fleet, name, binary);
     }
@@ -92,16 +92,16 @@ fn the_upgrade_waits_for_the_last_0_1_4_node_and_then_shuts_that_release_out() {
     succeed(command("cp", "-a").args([&dir, &copy]), "");
     fleet.serve("n3", "");
     fleet.await_health();
-    assert_eq!(level(&fleet), 4);
-    fleet.run("cluster upgrade --timeout 60s");
     assert_eq!(level(&fleet), 5);
+    fleet.run("cluster upgrade --timeout 60s");
+    assert_eq!(level(&fleet), 6);
     assert_refuses_directory(&mut fleet, "n3", &old);
 
     skip_journal_fill(&copy);
     let mut serve = command(&old, "serve --spin never");
     let stale = start(serve.arg(copy).stderr(File::create(&log).unwrap()));
     eventually("the old node is refused", || {
-        fs::read_to_string(&log).unwrap().contains("speaks wire version 6")
+        fs::read_to_string(&log).unwrap().contains("speaks wire version 7")
     });
     drop(stale);
     fleet.serve("n3", "");
