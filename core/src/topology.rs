@@ -450,9 +450,15 @@ pub struct ReplicaEnd {
 /// The Kafka topic of which a log with this name is a partition, once the partitions before it exist.
 #[must_use]
 pub fn topic_of(log: &str) -> Option<&str> {
+    partition_of(log).map(|(topic, _)| topic)
+}
+
+/// The same, with the partition's number.
+pub(crate) fn partition_of(log: &str) -> Option<(&str, u32)> {
     let (topic, index) = log.rsplit_once('-')?;
     let is_canonical = index == "0" || !index.starts_with(['0', '+']);
-    (is_canonical && index.parse::<i32>().is_ok()).then_some(topic)
+    let index = index.parse::<i32>().ok().filter(|_| is_canonical)?;
+    Some((topic, index.cast_unsigned()))
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

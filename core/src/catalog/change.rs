@@ -254,6 +254,9 @@ pub struct LogOptions {
     /// Release 0.1.5 ignores it.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) follows_first: bool,
+    /// Release 0.1.6 ignores it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) is_topic: bool,
 }
 
 impl LogOptions {
@@ -371,6 +374,21 @@ impl LogOptions {
     pub fn follow_first(mut self) -> Self {
         self.follows_first = true;
         self
+    }
+
+    /// Says that the change creates, grows or alters a topic, and not single logs. A change to a recorded topic
+    /// then also does what [`follow_first`](Self::follow_first) does.
+    #[doc(hidden)]
+    pub fn for_topic(mut self) -> Self {
+        self.is_topic = true;
+        self
+    }
+
+    /// Whether `logs` have the settings of `model` once these options apply to all of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn aligns(self, model: &Log, logs: &[&Log]) -> bool {
+        self.following(model, logs) == self
     }
 
     /// Takes each setting that is not set from `model`, if one of `logs` differs in it.

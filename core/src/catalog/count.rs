@@ -20,13 +20,17 @@ pub(super) fn catalog_size(node_count: usize) -> usize {
 }
 
 impl Catalog {
+    /// The number of nodes, without those that wait to be added.
+    pub(super) fn member_count(&self) -> usize {
+        self.members.values().filter(|it| !it.is_joining).count()
+    }
+
     /// Each log's wanted number of replicas.
     ///
     /// Founding logs, and those created before [`Level::V2`], have none stored. They want what they
     /// have, or at least the default if a small cluster or a recovery may be why they have less.
     pub(super) fn wanted_counts(&self) -> impl Iterator<Item = (GroupId, usize)> {
-        let member_count = self.members.values().filter(|it| !it.is_joining).count();
-        let had_choice = member_count >= REPLICA_COUNT_DEFAULT && self.era() == 0;
+        let had_choice = self.member_count() >= REPLICA_COUNT_DEFAULT && self.era() == 0;
         let least = if had_choice { 1 } else { REPLICA_COUNT_DEFAULT };
         self.user_logs().map(move |(group, log)| {
             let assumed = || self.target_of(group).len().max(least);

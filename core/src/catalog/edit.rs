@@ -22,6 +22,7 @@ impl Catalog {
                     self.retire_epochs(group, *terms.get(&group).unwrap_or(&0), time);
                     self.remove_log(group);
                 }
+                self.count_partitions();
                 return Ok(Outcome::Done);
             }
             Edit::StartEpochs { cuts } if cuts.is_empty() => return Ok(Outcome::Done),
@@ -114,6 +115,7 @@ impl Catalog {
             }
             (log.retention, log.granularity) = (new.retention, new.granularity);
             log.settings = std::mem::take(&mut new.settings);
+            self.take_topic_settings(&mut log, new.is_topic && self.topology.next_group == first);
             log.record_size_max = new.record_size_max;
             self.topology.logs.insert(self.topology.next_group, Arc::new(log));
             if let Some(count) = new.wanted {
@@ -125,6 +127,10 @@ impl Catalog {
             self.change_compaction(GroupId(group), new.compaction);
             self.change_storage(GroupId(group), new.storage);
         }
+        if new.is_topic {
+            self.record_topic(first);
+        }
+        self.count_partitions();
         Ok(Outcome::Done)
     }
 
@@ -174,6 +180,10 @@ impl Catalog {
         }
         if let Some((group, settings)) = changes.settings {
             self.alter(group, |log| log.settings = settings);
+        }
+        if let Some(first) = changes.topic {
+            self.record_topic(first);
+            self.count_partitions();
         }
         Ok(outcome)
     }

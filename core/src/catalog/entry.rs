@@ -215,6 +215,9 @@ pub struct NewLogs {
     pub record_size_max: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub storage: StorageChange,
+    /// The logs are a new topic, which is recorded. From level 6 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_topic: bool,
 }
 
 /// Changes to the settings and replica counts of logs.
@@ -242,6 +245,9 @@ pub struct Alterations {
     pub record_size_max: Option<(Option<u64>, Vec<GroupId>)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<(StorageChange, Vec<GroupId>)>,
+    /// The first partition whose new settings are recorded as its topic's. From level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<GroupId>,
 }
 
 /// Sorted node ids. Replica sets refer to them by position, so that all logs fit in one record.

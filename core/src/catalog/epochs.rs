@@ -82,7 +82,7 @@ impl Catalog {
         name == log.name && !(is_foreign && self.may_have_deleted(name))
     }
 
-    pub(super) fn may_have_deleted(&self, name: &str) -> bool {
+    fn may_have_deleted(&self, name: &str) -> bool {
         self.deleted_epochs.contains_key(&name_hash(name))
     }
 

@@ -78,10 +78,14 @@ impl Catalog {
         });
     }
 
-    /// Removes a log and its kept log.
+    /// Removes a log and its kept log. [`count_partitions`](Self::count_partitions) must follow.
     pub(super) fn remove_log(&mut self, group: GroupId) {
         self.moves.remove(&group);
-        if let Some(kept) = self.topology.logs.remove(&group).and_then(|it| it.kept) {
+        let Some(log) = self.topology.logs.remove(&group) else {
+            return;
+        };
+        self.keep_topic_settings(&log);
+        if let Some(kept) = log.kept {
             self.remove_log(kept);
         }
     }

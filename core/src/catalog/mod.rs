@@ -34,6 +34,7 @@ mod restore;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod topics;
 pub mod unguarded;
 mod view;
 mod wait;
@@ -60,6 +61,7 @@ pub use self::recover::Recovery;
 use self::request::Decisions;
 pub use self::restore::Spread;
 pub use self::settings::{SettingChanges, in_sync_warning};
+use self::topics::Topic;
 pub use self::view::{LogView, MemberState, MemberView, Operation, OperationState, Overview};
 pub use self::wait::Wait;
 pub use crate::fitness::{Duty, Obstacle};
@@ -121,6 +123,9 @@ pub struct Catalog {
     /// The lowest first epoch of a new log, by the hash of a deleted log's name. From level 4 on.
     #[serde(default, skip_serializing_if = "is_default")]
     deleted_epochs: BTreeMap<u16, i32>,
+    /// The topics, by name. From level 6 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    topics: BTreeMap<String, Topic>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +177,7 @@ impl Catalog {
             policy: Arc::default(),
             decisions: Decisions::default(),
             deleted_epochs: BTreeMap::new(),
+            topics: BTreeMap::new(),
         }
     }
 
@@ -377,7 +383,11 @@ impl Catalog {
         if self.topology.level < Level::V2 && level >= Level::V2 {
             self.decisions = Decisions::starting(self.era());
         }
+        let starts_records = self.topology.level < Level::V6 && level >= Level::V6;
         self.topology.level = self.topology.level.max(level);
+        if starts_records {
+            self.record_earlier_topics();
+        }
     }
 
     fn alter(&mut self, group: GroupId, alter: impl FnOnce(&mut Log)) {

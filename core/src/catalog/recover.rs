@@ -72,6 +72,7 @@ impl Catalog {
                 self.recover_log(group, &kept, epoch, &mut recovery);
             }
         }
+        self.count_partitions();
         recovery.intact.retain(|name| main_name(name).is_none());
         let removed: Vec<NodeId> =
             self.members.keys().copied().filter(|node| !kept.contains(node)).collect();

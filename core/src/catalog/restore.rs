@@ -88,6 +88,10 @@ impl Catalog {
                 new.topology.logs.insert(group, Arc::new(log));
             }
         }
+        new.topics.clone_from(&self.topics);
+        if self.topology.level < Level::V6 {
+            new.record_earlier_topics();
+        }
         new.place_restored(&spread.sizes);
         new
     }
@@ -137,5 +141,6 @@ impl Catalog {
         for group in Vec::from_iter(groups.filter(|it| !is_held(*it))) {
             self.remove_log(group);
         }
+        self.count_partitions();
     }
 }

@@ -91,7 +91,9 @@ impl Catalog {
             return Err(Refusal::new(Check::Limit, reason, fix));
         }
         let others = self.user_logs().filter(|(other, _)| *other != group);
-        let total = own_size + others.map(|(_, log)| size(&log.settings)).sum::<usize>();
+        let others = others.map(|(_, log)| &log.settings);
+        let kept = self.topics.values().map(|topic| &topic.settings);
+        let total = own_size + others.chain(kept).map(size).sum::<usize>();
         if total > CLUSTER_SIZE_MAX {
             let reason = format!(
                 "the settings of all topics would have {total} bytes, and the limit is {CLUSTER_SIZE_MAX}"

@@ -4,6 +4,7 @@ mod epochs;
 mod healing;
 mod lineage;
 mod placement;
+mod recorded;
 mod rule;
 mod topics;
 

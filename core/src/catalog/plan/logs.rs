@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Planner;
+use super::topics::{TopicChange, is_for_topic};
 use crate::catalog::archive::StorageChange;
 use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
@@ -10,6 +11,7 @@ use crate::catalog::entry::{Alterations, NewLog, NewLogs};
 use crate::catalog::place::Placer;
 use crate::catalog::request::SUBJECT_SIZE;
 use crate::catalog::settings::{self, Settings};
+use crate::catalog::topics::topic_of_first;
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
@@ -26,7 +28,8 @@ impl Planner<'_> {
         changes: &SettingChanges,
         assignments: Option<&[Vec<NodeId>]>,
     ) -> Result<Edit, Refusal> {
-        let options = &self.inherit(names, *options)?;
+        let is_for_topic = is_for_topic(options, changes);
+        let options = &self.inherit(names, *options, is_for_topic)?;
         let compaction = Compaction::default().changed(options.compaction);
         self.catalog.check_compaction_settings(compaction)?;
         let main = Vec::from_iter(names.iter().map(String::as_str));
@@ -102,6 +105,9 @@ impl Planner<'_> {
             compaction,
             record_size_max: self.record_size_change(options)?.flatten(),
             storage: Some(options.storage).filter(StorageChange::needs_level_3).unwrap_or_default(),
+            is_topic: is_for_topic
+                && names.first().is_some_and(|it| topic_of_first(it).is_some())
+                && self.catalog.topology.level >= Level::V6,
         });
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -292,8 +298,9 @@ impl Planner<'_> {
     ) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
         self.plan.summary = format!("alter {}", listed(names));
-        let first = names.first().filter(|_| options.follows_first);
-        let options = &first.map_or(*options, |it| self.align(it, &groups, *options));
+        let TopicChange { options, recorded } =
+            self.change_topic(names, &groups, *options, changes);
+        let options = &options;
         let settings = self.settings_change(names, changes)?;
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
@@ -343,6 +350,7 @@ impl Planner<'_> {
                 compaction,
                 record_size_max,
                 storage,
+                topic: recorded,
             }));
         };
         self.require_idle()?;
@@ -365,6 +373,7 @@ impl Planner<'_> {
             compaction,
             record_size_max,
             storage,
+            topic: recorded,
         }))
     }
 

@@ -246,6 +246,20 @@ fn golden_entries_of_level_4_give_the_documented_fields() {
 }
 
 #[test]
+fn golden_entries_of_level_6_give_the_documented_fields() {
+    let state = include_bytes!("../../../tests/golden/catalog_state.txt");
+    let mut catalog = Catalog::decode(state).unwrap();
+    for line in include_str!("../../../tests/golden/catalog_entries_6.txt").lines() {
+        let entry: Entry = serde_json::from_str(line).unwrap();
+        assert_eq!(String::from_utf8_lossy(&entry.encode()), line);
+        catalog.apply(entry).unwrap();
+    }
+    let state = serde_json::to_string(&catalog).unwrap();
+    let topics = r#""topics":{"t":{"partition_count":2,"retention":{"bytes":null,"seconds":60},"wanted":1,"settings":{"a":"1"}}}"#;
+    assert!(state.contains(topics), "{state}");
+}
+
+#[test]
 fn the_log_of_groups_takes_no_retention_limit() {
     let (mut catalog, names) = (at_level(Level::V2), vec![KAFKA_GROUPS_LOG.to_owned()]);
     change(&mut catalog, &create(names.clone())).unwrap();

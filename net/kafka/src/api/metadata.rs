@@ -135,8 +135,8 @@ async fn create_missing(
         && let Some(name) = missing.find(is_allowed)
     {
         let logs = partitions.clone().map(|index| log_name(name, index));
-        let create =
-            async |client: Client| client.create_logs(logs.clone(), LogOptions::default()).await;
+        let log_options = LogOptions::default().for_topic();
+        let create = async |client: Client| client.create_logs(logs.clone(), log_options).await;
         if user.act(cluster.client(), create).await.is_err() {
             // Another listener may have been first. Otherwise the client asks again.
             return cluster.refresh().await;

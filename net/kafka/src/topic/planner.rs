@@ -148,7 +148,7 @@ impl Planner {
 }
 
 fn options(old: &Settings, new: &Settings, replicas: Option<Replicas>) -> LogOptions {
-    let options = settings::log_options(old, new);
+    let options = settings::log_options(old, new).for_topic();
     replicas.map_or(options, |it| options.replicas(it.count).spare(it.has_spare))
 }
 

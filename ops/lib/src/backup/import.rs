@@ -91,7 +91,7 @@ pub fn restore<'a>(
         let (targets, has_archive) = (&targets[..], catalog.topology().archive.is_some());
         let mut groups = targets.iter().flat_map(|it| it.log.kept.into_iter().chain([it.group]));
         groups.try_for_each(|it| backup.check(it))?;
-        create(client, catalog.topology(), targets, source, is_dry_run).await?;
+        create(client, backup, catalog.topology(), targets, source, is_dry_run).await?;
         if !has_archive && targets.iter().any(|it| it.log.tiering.is_on()) {
             warnings.push("the cluster has no archive, so all records stay on the disks; once it has one, check that the log has --tier".into());
         }
@@ -186,6 +186,7 @@ fn unfinished(error: CatalogError) -> Failure {
 /// Creates the logs, unless an earlier run has.
 async fn create(
     client: &Client,
+    backup: &Backup,
     topology: &Topology,
     targets: &[Target<'_>],
     source: u64,
@@ -221,6 +222,9 @@ async fn create(
             (LogOptions::default(), first.wanted.map_or(first.voters.len(), usize::from));
         if count <= members.count() {
             options = options.replicas(count).spare(first.has_spare);
+        }
+        if backup.catalog.starts_topic(first) {
+            options = options.for_topic();
         }
         let settings =
             first.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone())));

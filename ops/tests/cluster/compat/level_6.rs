@@ -107,3 +107,29 @@ fn the_upgrade_waits_for_the_last_0_1_6_node_and_then_shuts_that_release_out() {
     fleet.serve("n3", "");
     fleet.await_health();
 }
+
+#[test]
+fn the_upgrade_records_the_topics_that_0_1_6_has_given_settings() {
+    let Some(old) = release("0.1.6") else { return };
+    let mut fleet = Fleet::start_with(&old, 1, "--logs log-0,log-1 --shards 1");
+    fleet.await_health();
+    fleet.binary = old.clone();
+    fleet.run("topic create early -p 2 -c retention.ms=7d");
+    fleet.run("log alter log-1 --retain-for 7d --yes");
+
+    // What the new release stores before the upgrade, the old one can open.
+    restart(&mut fleet, "n1", current());
+    fleet.run("topic create late -p 2 -c retention.ms=7d");
+    restart(&mut fleet, "n1", &old);
+    restart(&mut fleet, "n1", current());
+
+    fleet.run("cluster upgrade --timeout 60s");
+    for (topic, retention) in
+        [("early", Some("604800000")), ("late", Some("604800000")), ("log", None)]
+    {
+        fleet.run(&format!("log delete {topic}-0 --yes"));
+        fleet.run(&format!("log create {topic}-0"));
+        let described = fleet.json(&format!("topic describe {topic}"));
+        assert_eq!(described["settings"]["retention.ms"].as_str(), retention, "{topic}");
+    }
+}

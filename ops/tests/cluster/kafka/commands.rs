@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::Brokers;
 use super::python::{has_clients, kcat};
-use super::topics::settings;
+use super::topics::{alter, settings};
 
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines = Vec::from_iter(text.lines());
@@ -54,6 +54,54 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     fleet.run("log delete t-0 --yes");
     fleet.run("log create t-0");
     eventually("all are alike", || ["t-0", "t-1", "t-2"].iter().all(|it| settings(it) == wanted));
+}
+
+/// A log's retention, as the catalog has it.
+fn retention(fleet: &Fleet, log: &str) -> Value {
+    let logs = fleet.json("log list");
+    let found = logs["logs"].as_array().unwrap().iter().find(|it| it["name"] == log);
+    found.unwrap()["retention"].clone()
+}
+
+#[test]
+fn a_recreated_log_gets_only_what_its_topic_was_given() {
+    let fleet = Fleet::start(1, "--logs log-0,log-1 --shards 1");
+    fleet.run("topic create t -p 3 -c retention.ms=7d -c flush.ms=5");
+    let (unlimited, given) = (retention(&fleet, "log-0"), retention(&fleet, "t-0"));
+    fleet.run("log alter log-1 t-1 --retain-for 1s --yes");
+    fleet.run("log delete log-0 t-0 --yes");
+    fleet.run("log create log-0");
+    fleet.run("log create t-0");
+    assert_eq!(retention(&fleet, "log-0"), unlimited);
+    assert_eq!(retention(&fleet, "t-0"), given);
+    assert_eq!(fleet.json("topic describe t")["settings"]["flush.ms"], "5");
+
+    fleet.run("backup create ./backups");
+    fleet.run("backup restore-log ./backups t --as copy");
+    fleet.run("log delete copy-0 --yes");
+    fleet.run("log create copy-0");
+    assert_eq!(retention(&fleet, "copy-0"), given);
+}
+
+#[test]
+fn a_kafka_client_aligns_a_topic_but_not_logs_with_numbered_names() {
+    let brokers = Brokers::start(1, "");
+    let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
+    raw.create("t", 2, 1, &[]);
+    // The second change sets nothing new.
+    for _ in 0..2 {
+        fleet.run("log alter t-1 --retain-size 1GB --max-record-size 3MiB --yes");
+        assert_eq!(alter(raw, "t", "retention.ms", "604800000"), 0);
+        assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
+    }
+
+    fleet.run("log create log-0 log-1");
+    let unlimited = retention(fleet, "log-1");
+    fleet.run("log alter log-0 --retain-for 1s --yes");
+    for value in ["1", "2", "2"] {
+        assert_eq!(alter(raw, "log", "flush.ms", value), 0);
+        assert_eq!(retention(fleet, "log-1"), unlimited);
+    }
 }
 
 #[test]

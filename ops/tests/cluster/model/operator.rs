@@ -392,6 +392,30 @@ impl<'a> Operator<'a> {
         self.backups.clear();
         world.note(format_args!("delete {topic}"));
         self.cluster.fleet().run(&format!("topic delete {topic} --yes --timeout 60s"));
+        self.await_unlisted(topic);
+        self.create((topic, logs));
+        if logs.len() > 1 && self.old_nodes.is_empty() && binary() == current() {
+            self.recreate_first_partition(topic, logs);
+        }
+        world.count(Count::Recreations);
+    }
+
+    /// The partition must get the settings of its topic, and not the limit of its neighbour. It has no records yet.
+    fn recreate_first_partition(&mut self, topic: &str, logs: &[&str]) {
+        self.world.note(format_args!("recreate {}", logs[0]));
+        let describe = format!("topic describe {topic} --timeout 60s");
+        let fleet = self.cluster.fleet();
+        let given = fleet.json(&describe)["settings"].take();
+        fleet.run(&format!("log alter {} --max-record-size 20MiB --timeout 60s", logs[1]));
+        fleet.run(&format!("log delete {} --yes --timeout 60s", logs[0]));
+        self.await_unlisted(topic);
+        let fleet = self.cluster.fleet();
+        fleet.run(&format!("log create {} --wait --timeout 60s", logs[0]));
+        assert_eq!(fleet.json(&describe)["settings"], given);
+        fleet.run(&format!("topic alter {topic} --yes --timeout 60s"));
+    }
+
+    fn await_unlisted(&mut self, topic: &str) {
         for name in Vec::from_iter(self.cluster.fleet().running.keys().cloned()) {
             let mut raw = Raw::connect(self.cluster.broker(&name));
             eventually("each listener forgets the topic", || {
@@ -399,8 +423,6 @@ impl<'a> Operator<'a> {
                 topics.iter().all(|it| it.name.as_ref().unwrap().as_str() != topic)
             });
         }
-        self.create((topic, logs));
-        world.count(Count::Recreations);
     }
 
     /// Moves a log's only replica to any other node.

@@ -10,6 +10,8 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
 use ringwood_core::catalog::in_sync_warning;
+use ringwood_core::topology::Level;
+use ringwood_net::client::admin::LogOptions;
 
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -107,6 +109,21 @@ async fn entries(
     }
 }
 
+/// Whether a change that sets nothing new may still give a partition the settings of the first.
+async fn needs_alignment(cluster: &Cluster, topic: &str) -> Result<bool, Error> {
+    if cluster.topology().level < Level::V6 {
+        return Ok(false);
+    }
+    let first = cluster.partition(topic, 0).await?;
+    for index in 1..cluster.logs_of(topic)?.len() as i32 {
+        let partition = cluster.partition(topic, index).await?;
+        if !LogOptions::default().aligns(&first, &[&partition]) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// With `replaces`, the settings that are not given are reset.
 pub(crate) async fn alter_configs(
     cluster: &Cluster,
@@ -142,7 +159,7 @@ pub(crate) async fn alter_configs(
             let base = if replaces { Settings::new() } else { old.clone() };
             let planner = cluster.planner();
             let new = planner.edit(base, &edits)?;
-            if new == old {
+            if new == old && !needs_alignment(cluster, &name).await? {
                 return Ok(());
             }
             let change = planner.alter(cluster.logs_of(&name)?, None, &old, &new);

@@ -1,0 +1,198 @@
+//! Which settings the partitions of a recorded topic share, and that other logs with such names share none.
+
+use super::*;
+use crate::topology::Retention;
+
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+
+fn keep(seconds: u64) -> LogOptions {
+    LogOptions::default().retain_for(Some(Duration::from_secs(seconds)))
+}
+
+fn text() -> SettingChanges {
+    [("flush.ms".to_owned(), Some("5".to_owned()))].into()
+}
+
+/// A catalog whose changes name the logs `t-N` by their numbers.
+struct Logs(Catalog);
+
+impl Logs {
+    fn at(level: Level) -> Self {
+        let mut logs = Self(founding(3));
+        logs.apply(logs.0.found_at(level, logs.0.topology()));
+        logs
+    }
+
+    /// With the topic `t`, which keeps its records for a day.
+    fn with_topic(level: Level, partition_count: u64) -> Self {
+        let mut logs = Self::at(level);
+        let create = Change::CreateLogs(names("t-", 0..partition_count), keep(DAY).for_topic());
+        logs.change(&create.with_settings(text()));
+        logs
+    }
+
+    fn apply(&mut self, action: Action) {
+        self.0.apply(self.0.entry(self.0.topology.revision, UnixSeconds(1), action)).unwrap();
+        assert_eq!(Catalog::decode(&self.0.encode()).as_ref(), Some(&self.0));
+    }
+
+    fn change(&mut self, change: &Change) -> Plan {
+        let (plan, action) = self.0.plan(change, &Health::default()).unwrap();
+        self.apply(action.unwrap());
+        plan
+    }
+
+    fn create(&mut self, numbers: impl IntoIterator<Item = u64>) -> Plan {
+        self.change(&Change::CreateLogs(names("t-", numbers), LogOptions::default()))
+    }
+
+    fn alter(&mut self, numbers: impl IntoIterator<Item = u64>, options: LogOptions) {
+        self.change(&Change::AlterLogs(names("t-", numbers), options));
+    }
+
+    fn delete(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        self.change(&Change::DeleteLogs(names("t-", numbers)));
+    }
+
+    fn recreate(&mut self, number: u64) -> Plan {
+        self.delete([number]);
+        self.create([number])
+    }
+
+    fn log(&self, number: u64) -> &Log {
+        self.0.user_logs().find(|(_, log)| log.name == format!("t-{number}")).unwrap().1
+    }
+
+    fn age_limits<const N: usize>(&self, numbers: [u64; N]) -> [Option<u64>; N] {
+        numbers.map(|number| self.log(number).retention.and_then(|it| it.seconds))
+    }
+}
+
+#[test]
+fn logs_with_numbered_names_never_take_each_others_settings() {
+    for level in [Level::V5, Level::V6] {
+        for (limited, recreated) in [(0, 1), (1, 0)] {
+            let mut logs = Logs::at(level);
+            logs.create(0..2);
+            logs.alter([limited], keep(HOUR));
+            logs.recreate(recreated);
+            logs.create([2]);
+            assert_eq!(logs.age_limits([recreated, 2]), [None; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_recreated_partition_gets_what_its_topic_was_given_and_not_what_a_neighbour_was() {
+    for (altered, recreated) in [(1, 0), (0, 1), (1, 2)] {
+        let mut logs = Logs::with_topic(Level::V6, 3);
+        logs.alter([altered], keep(HOUR));
+        let plan = logs.recreate(recreated);
+        assert_eq!(logs.age_limits([recreated]), [Some(DAY)]);
+        assert_eq!(logs.log(0).settings["flush.ms"], "5");
+        assert_eq!(plan.warnings.len(), usize::from(altered == 0), "{plan:?}");
+    }
+}
+
+#[test]
+fn a_record_lasts_as_long_as_one_of_its_partitions() {
+    let mut logs = Logs::with_topic(Level::V6, 3);
+    logs.create([2024]);
+    logs.delete(0..2);
+    logs.create([1, 0]);
+    logs.create([3]);
+    assert_eq!(logs.age_limits([0, 1, 3, 2024]), [Some(DAY), Some(DAY), Some(DAY), None]);
+    assert!(logs.log(1).settings.is_empty() && !logs.log(0).settings.is_empty());
+
+    logs.delete(0..4);
+    assert!(logs.0.topics.is_empty());
+    logs.create([0]);
+    assert!(logs.log(0).retention.is_none() && logs.log(0).settings.is_empty());
+}
+
+#[test]
+fn a_new_topic_takes_nothing_from_an_earlier_one_of_its_name() {
+    let mut logs = Logs::with_topic(Level::V6, 4);
+    logs.delete(0..3);
+    logs.change(&Change::CreateLogs(names("t-", 0..2), LogOptions::default().for_topic()));
+    logs.recreate(1);
+    assert_eq!(logs.age_limits([0, 1]), [None; 2]);
+    assert!(logs.log(0).settings.is_empty());
+}
+
+#[test]
+fn a_change_to_a_topic_aligns_its_partitions_and_is_recorded() {
+    let mut logs = Logs::with_topic(Level::V6, 2);
+    logs.alter([1], keep(HOUR));
+    logs.alter(0..2, LogOptions::default().retain_size(Some(1 << 30)).for_topic());
+    logs.recreate(0);
+    let expected = Retention { seconds: Some(DAY), bytes: Some(1 << 30) };
+    assert_eq!([0, 1].map(|it| logs.log(it).retention), [Some(expected); 2]);
+}
+
+#[test]
+fn logs_that_differ_become_a_topic_only_if_the_operator_aligns_them() {
+    let mut logs = Logs::at(Level::V6);
+    logs.create(0..2);
+    logs.alter([0], keep(HOUR));
+    let by_client = Change::AlterLogs(names("t-", 0..2), LogOptions::default().for_topic());
+    for _ in 0..2 {
+        logs.change(&by_client.clone().with_settings(text()));
+        logs.recreate(1);
+        assert_eq!(logs.age_limits([1]), [None]);
+    }
+    logs.alter(0..2, LogOptions::default().follow_first());
+    logs.recreate(0);
+    assert_eq!(logs.age_limits([0, 1]), [Some(HOUR); 2]);
+}
+
+#[test]
+fn a_client_that_makes_logs_alike_makes_them_a_topic() {
+    let mut logs = Logs::at(Level::V6);
+    logs.create(0..2);
+    logs.alter([0], keep(HOUR));
+    logs.alter(0..2, keep(DAY).for_topic());
+    logs.recreate(0);
+    assert_eq!(logs.age_limits([0, 1]), [Some(DAY); 2]);
+}
+
+#[test]
+fn a_recreated_partition_has_the_replicas_of_its_topic() {
+    let mut logs = Logs::at(Level::V6);
+    let options = LogOptions::default().replicas(1).for_topic();
+    logs.change(&Change::CreateLogs(names("t-", 0..2), options));
+    logs.recreate(0);
+    assert_eq!(logs.log(0).voters.len(), 1);
+}
+
+#[test]
+fn nothing_is_recorded_before_the_upgrade_which_records_the_topics_with_settings() {
+    let mut logs = Logs::with_topic(Level::V5, 3);
+    logs.alter(0..3, keep(HOUR).for_topic());
+    logs.recreate(1);
+    assert_eq!(logs.age_limits([1]), [Some(HOUR)]);
+    assert!(logs.0.topics.is_empty());
+
+    let mut without_first = Logs(logs.0.clone());
+    let plan = without_first.recreate(0);
+    assert!(plan.warnings[0].contains("gets none of the settings of t-1"), "{plan:?}");
+
+    logs.change(&Change::Upgrade);
+    logs.recreate(0);
+    assert_eq!(logs.age_limits([0]), [Some(HOUR)]);
+}
+
+#[test]
+fn a_restored_cluster_has_the_topics_whose_logs_the_backup_holds() {
+    let nodes = [Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() }];
+    for level in [Level::V5, Level::V6] {
+        let backup = Logs::with_topic(level, 2).0;
+        let (spread, ends) = (Spread::default(), BTreeMap::new());
+        let mut restored =
+            backup.restored(&nodes, 1, &spread, &ends, UnixSeconds(1), String::new());
+        assert_eq!(restored.topics["t"].partition_count, 2);
+        restored.retain_logs(|_| false);
+        assert!(restored.topics.is_empty());
+    }
+}
