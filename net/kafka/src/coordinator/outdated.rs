@@ -5,7 +5,10 @@
 //! member has held the partition since before the event. The member then has to give the partition up, so that it
 //! continues at the stored offset, and its later commits count.
 //!
-//! The same holds for such a member that passes the cut although the group had not reached it. librdkafka drops the
+//! Without a member, only the epoch shows that a commit is outdated. Epoch 0 then counts if the client's library
+//! never sends it for none.
+//!
+//! The rule for members also holds for such a member that passes the cut although the group had not reached it. librdkafka drops the
 //! records that it has fetched but not delivered when it seeks to the cut.
 
 use std::collections::BTreeMap;
@@ -22,6 +25,7 @@ use super::classic::membership::{Membership, State};
 use super::offsets::{Committed, Partition};
 use super::table::Groups;
 use crate::cluster::epochs::cut_below;
+use crate::security::access::User;
 use crate::topic::names::log_name;
 use crate::wire::group::{Caller, Identity};
 
@@ -118,16 +122,18 @@ impl Coordinator {
     pub(super) fn rewind_outdated<T>(
         &self,
         groups: &mut Groups,
+        user: &User,
         caller: &Caller,
         mut commits: BTreeMap<Partition, Committed>,
         store: impl FnOnce(&mut Groups, usize, BTreeMap<Partition, Committed>) -> T,
     ) -> T {
         let (topology, group) = (self.cluster.topology(), groups.by_name.get(&caller.group));
         let member = group.and_then(|it| Some((it, it.membership.horizon_of(caller)?)));
+        let counts_epoch_0 = user.has_exact_epochs && member.is_none();
         let mut must_reassign = false;
         let outdated = commits.iter_mut().filter_map(|(partition, it)| {
             let log = topology.logs.get(&it.log).filter(|it| it.record_epoch() > 0)?;
-            let epoch = it.leader_epoch.filter(|it| *it > 0);
+            let epoch = it.leader_epoch.filter(|it| *it > 0 || counts_epoch_0);
             if let Some(epoch) = epoch {
                 // A cut whose offset is not known yet applies to it later.
                 it.restore_epoch = it.restore_epoch.min(epoch);

@@ -74,6 +74,8 @@ pub(crate) struct User {
     pub(crate) owner: Owner,
     /// Numbers the connections; see [`is_older`].
     pub(crate) connection: u64,
+    /// See [`has_exact_epochs`](crate::wire::software::has_exact_epochs).
+    pub(crate) has_exact_epochs: bool,
     /// Where it has connected.
     pub(crate) port: Arc<Port>,
     /// The [`Policy::serial`] under which its credentials were checked.
@@ -92,6 +94,9 @@ pub(crate) struct Delegation {
     node: Option<String>,
     serial: Option<u64>,
     connection: u64,
+    /// Release 0.1.6 omits it.
+    #[serde(default)]
+    has_exact_epochs: bool,
 }
 
 impl Delegation {
@@ -101,6 +106,7 @@ impl Delegation {
         let principal = principal.unwrap_or(Principal::Anonymous);
         let mut user = User::new(principal, self.serial, Proof::None, peer, port, security);
         user.connection = self.connection;
+        user.has_exact_epochs = self.has_exact_epochs;
         user.with_alias(names.next())
     }
 }
@@ -139,6 +145,7 @@ impl User {
                 _ => Owner::Anonymous,
             },
             alias: None,
+            has_exact_epochs: false,
             serial,
             proof: Arc::new((proof, AtomicBool::new(false))),
             actor: Arc::new(actor(Some(&principal), peer)),
@@ -163,7 +170,13 @@ impl User {
                 user => names.extend(user.author()),
             }
         }
-        Delegation { names, node, serial: self.serial, connection: self.connection }
+        Delegation {
+            names,
+            node,
+            serial: self.serial,
+            connection: self.connection,
+            has_exact_epochs: self.has_exact_epochs,
+        }
     }
 
     /// Why its connection must end. A user without rights stays, and gets Kafka's errors for that.

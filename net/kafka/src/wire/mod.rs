@@ -10,6 +10,7 @@ pub(crate) mod outcome;
 pub(crate) mod reader;
 pub(crate) mod request;
 pub(crate) mod slices;
+pub(crate) mod software;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transaction;

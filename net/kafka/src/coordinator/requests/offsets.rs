@@ -118,7 +118,7 @@ impl Coordinator {
         let commit = async |mut commits| {
             self.rewind_beyond_end(&mut commits).await;
             let commit = |it: &mut Groups| {
-                self.rewind_outdated(it, caller, commits, |it, _, commits| {
+                self.rewind_outdated(it, user, caller, commits, |it, _, commits| {
                     it.commit(&owner(user), caller, commits, Instant::now())
                 })
             };

@@ -215,7 +215,7 @@ impl Coordinator {
                     it.add_to_transaction(sender, None, &BTreeSet::new(), self.now())?;
                 }
                 let commits = BTreeMap::clone(&commits);
-                self.rewind_outdated(it, caller, commits, |it, count, commits| match count {
+                self.rewind_outdated(it, user, caller, commits, |it, count, commits| match count {
                     0 => it.add_transaction_offsets(sender, caller, &commits, self.now()),
                     // After this code, a producer aborts and can continue.
                     _ => Err(Code::IllegalGeneration),

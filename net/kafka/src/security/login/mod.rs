@@ -84,6 +84,8 @@ pub(crate) struct Login<'a> {
     pub(crate) peer: IpAddr,
     pub(crate) port: Arc<Port>,
     pub(crate) is_encrypted: bool,
+    /// See [`User::has_exact_epochs`].
+    pub(crate) has_exact_epochs: bool,
     /// The user and its connection slot, or why the connection is not served. A SASL login takes
     /// precedence over a certificate.
     admitted: Result<(User, Charge), &'static str>,
@@ -142,6 +144,7 @@ impl<'a> Login<'a> {
             peer,
             port,
             is_encrypted: false,
+            has_exact_epochs: false,
             admitted: Err(NO_LOGIN),
             claimed: None,
             serial: None,

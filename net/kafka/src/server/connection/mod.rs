@@ -321,7 +321,10 @@ impl Connection<'_> {
             let waits = header.key == ApiKey::Fetch || awaits_rebalance(header.key);
             let owed = if waits { None } else { Some(self.owed.add()) };
             let work = match header.key {
-                ApiKey::ApiVersions => Work::ApiVersions,
+                ApiKey::ApiVersions => {
+                    login.has_exact_epochs = wire::software::has_exact_epochs(header.version, body);
+                    Work::ApiVersions
+                }
                 ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
                     match self.decode(&header, &mut body)? {
                         // Its client has given up on it, and may have sent it again.
@@ -354,7 +357,11 @@ impl Connection<'_> {
                         Request::Query(_) => return None,
                     }
                 }
-                _ => Work::Query(body, login.user()?.clone(), bytes?),
+                _ => {
+                    let mut user = login.user()?.clone();
+                    user.has_exact_epochs = login.has_exact_epochs;
+                    Work::Query(body, user, bytes?)
+                }
             };
             let queued = Queued {
                 wait: waits.then(|| self.waits.try_read().ok()).flatten(),

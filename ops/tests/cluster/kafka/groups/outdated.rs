@@ -1,10 +1,10 @@
 //! Where each kind of group resumes after each event that puts other records under a topic's name.
 
 use kafka_protocol::ResponseError as Code;
-use kafka_protocol::messages::OffsetCommitRequest;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::{ApiVersionsRequest, OffsetCommitRequest};
 use ringwood_testing::kafka::member::{Member, coordinates, join};
 use ringwood_testing::kafka::{fetch, records, text};
 use ringwood_testing::{Fleet, eventually};
@@ -72,7 +72,7 @@ fn produce(fleet: &Fleet, topic: &str, count: i64) {
     fleet.feed(&format!("topic produce {topic}"), &"x\n".repeat(count as usize));
 }
 
-fn cause(event: &str, brokers: &mut Brokers, topics: &[String; 2]) {
+fn cause(event: &str, brokers: &mut Brokers, topics: &[String]) {
     let (fleet, list) = (&mut brokers.fleet, topics.join(" "));
     if event == "recovery" {
         // The log of groups stays intact, and so keeps its members.
@@ -179,6 +179,33 @@ fn every_kind_of_group_skips_nothing_after_every_event() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn epoch_0_without_a_member_counts_only_from_a_library_that_never_sends_it_for_none() {
+    let mut brokers = Brokers::start(1, "");
+    brokers.fleet.run("topic create restore created replaced continued untouched");
+    for topic in ["restore", "continued"] {
+        produce(&brokers.fleet, topic, KEPT);
+    }
+    let topics = ["created", "replaced", "continued", "untouched"].map(String::from);
+    for (event, topic) in ["creation", "restore_as", "restore"].into_iter().zip(&topics) {
+        cause(event, &mut brokers, std::slice::from_ref(topic));
+    }
+    topics.iter().for_each(|it| produce(&brokers.fleet, it, END));
+    for (library, expected) in [("librdkafka", [0, 0, KEPT, READ]), ("sarama", [READ; 4])] {
+        let found = topics.each_ref().map(|topic| {
+            let name = format!("{library} {topic}").leak();
+            let mut member = Member::new(brokers.connect("n1"), name, None);
+            let hello = ApiVersionsRequest::default().with_client_software_name(text(library));
+            member.raw.call(3, &hello.with_client_software_version(text("1")));
+            member.leader_epoch = 0;
+            let mut group = Group { member, topic: topic.clone(), kind: "manual" };
+            group.commit(READ).unwrap();
+            group.offset()
+        });
+        assert_eq!(found, expected.map(Some), "{library}");
+    }
 }
 
 fn group_of(brokers: &Brokers, assignor: &'static str, kind: &'static str) -> Group {
