@@ -11,6 +11,7 @@
 //! | A B C D | A B D, in a new `epoch` | [`Report::Applied`] from every shard of D |
 //! | A B D | A B D | [`Report::Settled`] from the log's leader |
 
+mod defaults;
 mod grace;
 mod settings;
 mod tiering;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::defaults::{DefaultChanges, TopicDefault, TopicDefaults};
 pub use self::grace::{Grace, GraceChange, Held, Permit};
 pub use self::settings::Settings;
 pub use self::tiering::{Archive, ArchiveUse, Claim, Tiering};
@@ -159,6 +161,9 @@ pub struct Topology {
     /// to delete records by a log's retention or compaction.
     #[serde(default, skip_serializing_if = "is_default", rename = "access_revision")]
     pub restriction_revision: u64,
+    /// They are stored from [`Level::V6`] on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub topic_defaults: TopicDefaults,
 }
 
 /// A node. One that lost its disk returns with a new id, so two may share a name or an address.
@@ -564,6 +569,7 @@ impl Topology {
             archive: None,
             identity: 0,
             restriction_revision: 0,
+            topic_defaults: TopicDefaults::default(),
         }
     }
 

@@ -11,7 +11,7 @@ use super::access::{AccessChange, Grant, Verifier};
 use super::archive::StorageChange;
 use crate::id::NodeId;
 use crate::limits::{LOG_NAME_SIZE_MAX, NAME_SIZE_MAX};
-use crate::topology::{Compaction, Granularity, Log, Retention, is_default};
+use crate::topology::{Compaction, DefaultChanges, Granularity, Log, Retention, is_default};
 
 /// A change to a cluster. A node is given by its name, or by its id where two share a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +131,9 @@ pub enum Change {
     /// Sends the running operation's copies to other nodes than these. It needs feature level 5.
     #[doc(hidden)]
     Retarget(Vec<NodeId>),
+    /// Changes some of the defaults for new topics. It needs feature level 6.
+    #[doc(hidden)]
+    SetTopicDefaults(DefaultChanges),
 }
 
 impl Change {
@@ -188,6 +191,14 @@ impl Change {
             Self::HealAfter(_) | Self::Heal(_) => Some("automatic repairs"),
             _ => self.revokes_certificate().then_some("revoked certificates"),
         }
+    }
+
+    /// The part of it that needs feature level 6, and that a node of an earlier release cannot parse.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level_6_feature(&self) -> Option<&'static str> {
+        let sets_defaults = self.parts().iter().any(|it| matches!(it, Self::SetTopicDefaults(_)));
+        sets_defaults.then_some("defaults for new topics")
     }
 
     #[doc(hidden)]

@@ -88,6 +88,7 @@ impl Catalog {
                 let archive = self.topology.archive.as_mut();
                 archive.ok_or_else(Refusal::outdated)?.grace.seconds = Some(seconds);
             }
+            Edit::TopicDefaults(defaults) => self.topology.topic_defaults = defaults,
             Edit::HealAfter { millis } => self.heal_after_ms = millis,
             Edit::Settings { shard_count, replace_dead_after_ms } => {
                 if !(self.topology.shard_count..=SHARD_COUNT_MAX as u16).contains(&shard_count) {

@@ -13,7 +13,8 @@ use crate::id::{GroupId, NodeId, ShardId, UnixSeconds};
 use crate::lease;
 use crate::limits::VOTER_COUNT_MAX;
 use crate::topology::{
-    Claim, Compaction, GraceChange, Granularity, Level, Retention, Settled, is_default,
+    Claim, Compaction, GraceChange, Granularity, Level, Retention, Settled, TopicDefaults,
+    is_default,
 };
 
 /// One record of the catalog log.
@@ -158,6 +159,8 @@ pub enum Edit {
     ArchiveGrace {
         seconds: u64,
     },
+    /// Replaces all defaults for new topics. From level 6 on.
+    TopicDefaults(TopicDefaults),
     /// Settings of the cluster. From level 5 on.
     Several(Vec<Edit>),
     Move(Moves),

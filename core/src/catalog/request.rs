@@ -211,6 +211,7 @@ fn change_subjects(change: &Change) -> Vec<Subject> {
         Change::BalanceReplicas
         | Change::Several(_)
         | Change::SetShards(_)
+        | Change::SetTopicDefaults(_)
         | Change::ReplaceDeadAfter(_)
         | Change::LimitMoveRate(_)
         | Change::ThrottleMoves(_)

@@ -38,6 +38,7 @@ impl Catalog {
             // Consumer groups may have offsets for logs that are newer than this catalog.
             next_group: GroupId(self.topology.next_group.0.saturating_add(GROUP_GAP)),
             move_rate_limit: self.topology.move_rate_limit,
+            topic_defaults: self.topology.topic_defaults,
             ..Topology::fixed(nodes, &[], &Placement::SINGLE)
         });
         new.enable();

@@ -1,5 +1,6 @@
 mod archive;
 mod assignments;
+mod defaults;
 mod epochs;
 mod healing;
 mod lineage;

@@ -11,7 +11,9 @@ use crate::archive::ArchivedPart;
 use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
-use crate::topology::{CATALOG, Compaction, Granularity, Level, Tiering, Topology, is_default};
+use crate::topology::{
+    CATALOG, Compaction, Granularity, Level, Tiering, TopicDefaults, Topology, is_default,
+};
 
 /// A cluster's members, logs and operations, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +49,10 @@ pub struct Overview {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_waiting: Option<(u64, u64)>,
+    /// The defaults for new topics.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub topic_defaults: TopicDefaults,
     /// What healing waits for.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -324,6 +330,7 @@ impl Catalog {
         Overview {
             archive_grace: archive.map(|it| it.grace.seconds()),
             archive_waiting: archive.and_then(|it| it.grace.waiting()),
+            topic_defaults: self.topology.topic_defaults,
             healing: Vec::new(),
             time: None,
             earliest_time: None,

@@ -196,7 +196,7 @@ impl ListenerBuilder {
         self
     }
 
-    /// The partitions of a topic whose creator gives no count. The default is 1.
+    /// The partitions of a topic whose creator gives no count, unless the cluster has a default. The default is 1.
     pub fn partitions(mut self, count: u16) -> Self {
         self.options.partitions = count.max(1);
         self

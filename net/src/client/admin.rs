@@ -223,6 +223,11 @@ impl Client {
         {
             return Err(Refusal::below_level(Level::V4, feature).into());
         }
+        if let Some(feature) = change.level_6_feature()
+            && self.level().await? < Level::V6
+        {
+            return Err(Refusal::below_level(Level::V6, feature).into());
+        }
         Ok(())
     }
 

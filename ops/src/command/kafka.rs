@@ -33,7 +33,7 @@ pub(crate) struct Flags {
     /// Create a topic when a client first asks for it
     #[arg(long, requires = "kafka")]
     kafka_auto_create: bool,
-    /// Partitions of a topic whose creator gives no count
+    /// Partitions of a topic whose creator gives no count, unless 'cluster set' has given a default
     #[arg(long, requires = "kafka", value_name = "N", default_value_t = 1, value_parser = parse_partitions)]
     kafka_partitions: u16,
     /// How long a new consumer group waits for more members; 0 for no wait [default: 3s]

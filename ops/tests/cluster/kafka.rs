@@ -5,6 +5,7 @@ mod batches;
 pub(crate) mod clients;
 mod commands;
 mod compaction;
+mod defaults;
 mod fetch;
 mod groups;
 mod isolation;

@@ -46,3 +46,11 @@ fn a_transaction_is_visible_once_it_commits() {
     eventually("it commits", || raw.call(3, &commit).error_code == 0);
     fleet.await_records("t-0", "paid\n");
 }
+
+#[test]
+fn a_new_topic_gets_the_defaults_of_the_cluster() {
+    let (fleet, broker) = start();
+    fleet.run("cluster set --topic-partitions 2 --topic-retain-for 1d");
+    assert_eq!(Raw::connect(&broker).create("new", -1, -1, &[]).num_partitions, 2);
+    assert_eq!(fleet.json("topic describe new")["settings"]["retention.ms"], "86400000");
+}

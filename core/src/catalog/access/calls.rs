@@ -54,7 +54,9 @@ impl Policy {
                 on_partitions(logs, &|topic, _| on_topic(Delete, topic) || on_cluster(Delete))
             }
             Change::Reassign(_) => on_cluster(Alter),
-            Change::LimitMoveRate(_) | Change::ThrottleMoves(_) => on_cluster(AlterConfigs),
+            Change::LimitMoveRate(_) | Change::ThrottleMoves(_) | Change::SetTopicDefaults(_) => {
+                on_cluster(AlterConfigs)
+            }
             Change::Access(changes) if !changes.is_empty() => changes.iter().all(|it| match it {
                 AccessChange::AddAcl(_) | AccessChange::RemoveAcl(_) => on_cluster(Alter),
                 AccessChange::SetVerifier { is_delegated, .. } => {
@@ -162,6 +164,7 @@ fn change_needs(change: &Change) -> Vec<Need<'_>> {
         | Change::Drain(_)
         | Change::Undrain(_)
         | Change::SetShards(_)
+        | Change::SetTopicDefaults(_)
         | Change::ReplaceDeadAfter(_)
         | Change::HealAfter(_)
         | Change::RebuildMembers(_)

@@ -265,6 +265,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("upgrade"), ADMINS),
         (json!({"set_archive": ["/a", 1]}), ADMINS),
         (json!({"archive_grace": 1}), ADMINS),
+        (json!({"set_topic_defaults": {"partitions": 1}}), ADMINS),
         (json!("take_over_archive"), ADMINS),
         (json!({"abandon_archive": ["/a", 1]}), ADMINS),
         (json!({"grant": {"user": "u", "grants": []}}), ADMINS),

@@ -1,6 +1,7 @@
 //! Turns a [`Change`] into a [`Plan`] for the operator and an [`Edit`] for the log, or refuses it.
 
 mod assignments;
+mod defaults;
 mod logs;
 mod members;
 mod repairs;
@@ -49,6 +50,9 @@ impl Catalog {
         if let Some(feature) = change.level_4_feature() {
             self.require_level(Level::V4, feature)?;
         }
+        if let Some(feature) = change.level_6_feature() {
+            self.require_level(Level::V6, feature)?;
+        }
         let mut planner = Planner { catalog: self, health, plan: self.empty_plan(health) };
         let unset = SettingChanges::new();
         let edit = match change {
@@ -91,6 +95,7 @@ impl Catalog {
             Change::ArchiveGrace(seconds) => planner.archive_grace(*seconds),
             Change::TakeOverArchive => planner.set_archive(None),
             Change::AbandonArchive(location, id) => planner.abandon_archive(location, *id),
+            Change::SetTopicDefaults(changes) => planner.set_topic_defaults(changes),
             Change::Cancel(id) => planner.cancel(*id),
             Change::Grant { user, grants } => planner.grant(user, grants),
             Change::Revoke { user, grants } => planner.revoke(user, grants),

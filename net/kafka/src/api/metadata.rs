@@ -12,8 +12,6 @@ use kafka_protocol::messages::{DescribeClusterResponse, MetadataResponse};
 use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::topology::{Log, Topology};
-use ringwood_net::client::Client;
-use ringwood_net::client::admin::LogOptions;
 
 use crate::cluster::Cluster;
 use crate::cluster::epochs;
@@ -21,7 +19,7 @@ use crate::cluster::survey::{NO_BROKER, View, broker_id, is_in_sync, is_up, lack
 use crate::options::Options;
 use crate::port::Port;
 use crate::security::access::{Operation, User};
-use crate::topic::names::{check_topic, check_vacant, log_name, partition_of};
+use crate::topic::names::{check_topic, check_vacant, partition_of};
 use crate::wire::request::{Metadata, TopicRef};
 use crate::wire::{Code, text};
 
@@ -125,19 +123,22 @@ async fn create_missing(
         cluster.refresh().await;
     }
 
-    let partitions = 0..options.partitions.into();
+    let planner = cluster.planner();
+    let count = planner.default_partitions().unwrap_or(options.partitions.into());
     let is_allowed = |name: &&str| {
         user.check_topic(Operation::Create, name).is_ok()
-            && check_vacant(cluster.client(), name, partitions.clone()).is_ok()
+            && check_vacant(cluster.client(), name, 0..count).is_ok()
     };
     while may_create
         && options.auto_create
         && let Some(name) = missing.find(is_allowed)
     {
-        let logs = partitions.clone().map(|index| log_name(name, index));
-        let log_options = LogOptions::default().for_topic();
-        let create = async |client: Client| client.create_logs(logs.clone(), log_options).await;
-        if user.act(cluster.client(), create).await.is_err() {
+        let created = async {
+            let replicas = planner.new_replicas(None)?;
+            let change = planner.create(name, count, replicas, &planner.new_settings())?;
+            cluster.change(user, &change, false).await
+        };
+        if created.await.is_err() {
             // Another listener may have been first. Otherwise the client asks again.
             return cluster.refresh().await;
         }

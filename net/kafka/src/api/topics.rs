@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::security::access::{Operation, User};
 use crate::topic::names::{check_topic, check_vacant};
-use crate::topic::settings::{self, Settings};
+use crate::topic::settings;
 use crate::topic::{Planner, Replicas};
 use crate::wire::request::{NewTopic, TopicRef};
 use crate::wire::{Code, Error, status, text};
@@ -73,6 +73,7 @@ async fn create_topic(
 ) -> Result<CreatableTopicResult, Error> {
     user.check_topic(Operation::Create, &topic.name)?;
     check_topic(&topic.name)?;
+    let planner = cluster.planner();
     let (count, factor) = match topic.assignments.first() {
         Some(_) if (topic.partitions, topic.replicas) != (i32::from(DEFAULT), DEFAULT) => {
             let cause = "an assignment excludes a partition count and a replication factor";
@@ -80,14 +81,12 @@ async fn create_topic(
         }
         Some((_, first)) => (topic.assignments.len() as i32, cluster.nodes_of(first)?.len() as i16),
         None if topic.partitions == i32::from(DEFAULT) => {
-            (options.partitions.into(), topic.replicas)
+            (planner.default_partitions().unwrap_or(options.partitions.into()), topic.replicas)
         }
         None => (topic.partitions, topic.replicas),
     };
-    let planner = cluster.planner();
-    let settings = planner.edit(Settings::new(), &topic.settings)?;
-    let replicas = (factor != DEFAULT).then(|| planner.replicas(factor));
-    let replicas = replicas.transpose()?;
+    let settings = planner.edit(planner.new_settings(), &topic.settings)?;
+    let replicas = planner.new_replicas((factor != DEFAULT).then_some(factor))?;
     let change = planner.create(&topic.name, count, replicas, &settings)?;
     check_vacant(cluster.client(), &topic.name, 0..count)?;
     let change = assign(cluster, change, topic, count as usize, factor.unsigned_abs().into())?;

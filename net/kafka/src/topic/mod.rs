@@ -18,6 +18,7 @@ pub use self::partitioner::partition_for_key;
 pub use self::planner::{Planner, Replicas};
 pub use self::settings::Rules;
 use self::settings::Settings;
+pub use self::settings::defaults::in_effect;
 pub use crate::wire::Error;
 pub use crate::wire::request::Edit;
 
@@ -69,9 +70,15 @@ impl Topic<'_> {
         self.partitions.iter().map(|it| it.name.clone()).collect()
     }
 
-    /// The settings that are set, under Kafka's names.
+    /// The settings that it was given, or got from the cluster's defaults, under Kafka's names.
     #[must_use]
     pub fn settings(&self) -> Settings {
+        in_effect(&self.stored_settings())
+    }
+
+    /// The same as the [`Planner`] takes them, with the defaults apart.
+    #[must_use]
+    pub fn stored_settings(&self) -> Settings {
         let first = self.partitions[0];
         settings::reconcile(
             &first.settings,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
-use ringwood_core::topology::{Level, SPARED_FACTOR, Topology};
+use ringwood_core::topology::{Level, SPARED_FACTOR, TopicDefault, TopicDefaults, Topology};
 use ringwood_net::client::admin::{Change, LogOptions, Overview};
 
 use crate::topic::names::{check_topic, log_name};
@@ -26,6 +26,7 @@ pub struct Planner {
     pub(crate) is_at_level_1: bool,
     node_count: usize,
     has_archive: bool,
+    defaults: TopicDefaults,
 }
 
 /// The replicas of each partition.
@@ -44,6 +45,7 @@ impl Planner {
             is_at_level_1: overview.level == Level::V1.0,
             node_count: overview.members.len(),
             has_archive: overview.archive.is_some(),
+            defaults: overview.topic_defaults,
         }
     }
 
@@ -52,6 +54,7 @@ impl Planner {
             is_at_level_1: topology.level == Level::V1,
             node_count: topology.nodes.len(),
             has_archive: topology.archive.is_some(),
+            defaults: topology.topic_defaults,
         }
     }
 
@@ -77,6 +80,24 @@ impl Planner {
         }
     }
 
+    /// The cluster's default for the partition count of a new topic.
+    #[must_use]
+    pub fn default_partitions(self) -> Option<i32> {
+        self.defaults.get(TopicDefault::Partitions)?.try_into().ok()
+    }
+
+    /// The replicas of a new topic, for this replication factor or else the cluster's default.
+    pub fn new_replicas(self, factor: Option<i16>) -> Result<Option<Replicas>, Error> {
+        let default = self.defaults.get(TopicDefault::Replicas).and_then(|it| it.try_into().ok());
+        factor.or(default).map(|factor| self.replicas(factor)).transpose()
+    }
+
+    /// The settings of a new topic, before its creator's edits.
+    #[must_use]
+    pub fn new_settings(self) -> Settings {
+        settings::defaults::copy(self.defaults)
+    }
+
     /// Applies edits to `base`, and keeps what the cluster can store.
     pub fn edit(self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
         let may_tier = self.has_archive || settings::tiering::is_enabled(&base);
@@ -88,7 +109,7 @@ impl Planner {
         Ok(new)
     }
 
-    /// Creates a topic. `settings` come from [`Self::edit`].
+    /// Creates a topic. `settings` come from an [edit](Self::edit) of [`Self::new_settings`].
     pub fn create(
         self,
         topic: &str,
@@ -185,18 +206,66 @@ mod tests {
         segment.bytes 14 1073741824
         segment.ms 1 9223372036854775807";
 
+    fn catalog() -> Catalog {
+        let voter = Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() };
+        let mut catalog = Catalog::founding(Topology::fixed(&[voter], &[], &Placement::SINGLE));
+        catalog.enable();
+        let found = catalog.entry(0, UnixSeconds(1), catalog.found(catalog.topology()));
+        catalog.apply(found).unwrap();
+        catalog
+    }
+
+    fn apply(catalog: &mut Catalog, change: &Change) {
+        let action = catalog.plan(change, &Health::default()).unwrap().1.unwrap();
+        catalog.apply(catalog.entry(catalog.topology().revision, UnixSeconds(1), action)).unwrap();
+    }
+
+    fn with_defaults() -> Catalog {
+        let mut catalog = catalog();
+        let defaults = [
+            (TopicDefault::RetentionMs, Some(60_500)),
+            (TopicDefault::RetentionBytes, Some(-1)),
+            (TopicDefault::MessageBytes, Some(3_000_000)),
+        ];
+        apply(&mut catalog, &Change::SetTopicDefaults(defaults.into()));
+        catalog
+    }
+
+    #[test]
+    fn a_default_applies_unless_the_topic_has_its_own_value_or_only_compacts() {
+        for (edit, seconds) in [
+            (Edit::new("flush.ms", Some("1")), Some(61)),
+            (Edit::new("retention.ms", Some("1000")), Some(1)),
+            (Edit::new("retention.ms", Some("-1")), None),
+            (Edit::new("cleanup.policy", Some("compact")), None),
+        ] {
+            let mut catalog = with_defaults();
+            let planner = Planner::of(catalog.topology());
+            let limits = |catalog: &Catalog| {
+                let log = &catalog.topology().logs[&GroupId(1)];
+                (log.retention.unwrap().seconds, log.record_size_max)
+            };
+            let declared = planner.edit(planner.new_settings(), &[edit]).unwrap();
+            apply(&mut catalog, &planner.create("t", 1, None, &declared).unwrap());
+            assert_eq!(limits(&catalog), (seconds, Some(3_000_000)), "{declared:?}");
+
+            let reset = settings::defaults::only(&declared);
+            apply(&mut catalog, &planner.alter(vec!["t-0".into()], None, &declared, &reset));
+            assert_eq!(limits(&catalog), (Some(61), Some(3_000_000)), "{declared:?}");
+
+            let unlimited = LogOptions::default().retain_for(None);
+            apply(&mut catalog, &Change::AlterLogs(vec!["t-0".into()], unlimited));
+            assert_eq!(settings::of(&catalog.topology().logs[&GroupId(1)])["retention.ms"], "-1");
+        }
+    }
+
     #[test]
     fn every_declared_setting_reads_back_after_any_earlier_declaration() {
-        let voter = Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() };
-        for seed in 0..100 {
-            let topology = Topology::fixed(std::slice::from_ref(&voter), &[], &Placement::SINGLE);
-            let (mut catalog, mut random) =
-                (Catalog::founding(topology), fastrand::Rng::with_seed(seed));
-            catalog.enable();
-            let found = catalog.entry(0, UnixSeconds(1), catalog.found(catalog.topology()));
-            catalog.apply(found).unwrap();
+        for seed in 0..200 {
+            let mut catalog = if seed % 2 == 0 { catalog() } else { with_defaults() };
+            let mut random = fastrand::Rng::with_seed(seed);
             let (planner, mut old) = (Planner::of(catalog.topology()), None);
-            for id in 1..10 {
+            for _ in 1..10 {
                 let rows = VALUES.lines().filter_map(|row| {
                     let words = Vec::from_iter(row.split_whitespace());
                     let value = words[random.usize(1..words.len())];
@@ -205,15 +274,16 @@ mod tests {
                 let declared = Settings::from_iter(rows);
                 let edits =
                     Vec::from_iter(declared.iter().map(|(name, it)| Edit::new(name, Some(it))));
-                let new = planner.edit(Settings::new(), &edits).unwrap();
+                let new = planner.edit(planner.new_settings(), &edits).unwrap();
                 let change = match &old {
                     None => planner.create("t", 1, None, &new).unwrap(),
                     Some(old) => planner.alter(vec!["t-0".into()], None, old, &new),
                 };
-                let action = catalog.plan(&change, &Health::default()).unwrap().1.unwrap();
-                catalog.apply(catalog.entry(id, UnixSeconds(1), action)).unwrap();
+                apply(&mut catalog, &change);
                 let read = settings::of(&catalog.topology().logs[&GroupId(1)]);
-                assert_eq!(read, declared, "seed {seed}, after {old:?}");
+                let expected =
+                    Settings::from_iter(planner.new_settings().into_iter().chain(declared));
+                assert_eq!(read, expected, "seed {seed}, after {old:?}");
                 old = Some(read);
             }
         }

@@ -13,7 +13,7 @@ use ringwood_ops::cli::units::{parse_duration, parse_rate, show_size};
 use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
-use super::{Ask, Flags, overview, parse_optional, print, wait_until};
+use super::{Ask, Flags, overview, parse_optional, print, topic_defaults, wait_until};
 use crate::command::init::parse_shards;
 
 /// One value to clap, which gives nested options another meaning.
@@ -61,6 +61,8 @@ enum Subcommand {
         #[arg(long, requires = "archive", conflicts_with = "take_over_archive")]
         abandon_archive: bool,
         #[command(flatten)]
+        defaults: Box<topic_defaults::Args>,
+        #[command(flatten)]
         flags: Flags,
     },
     /// Enable this release's features, once every node runs it
@@ -83,15 +85,16 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let level = it.level.max(it.has_catalog.into());
             let upgrade =
                 if level < Level::LATEST.0 { "; see 'ringwood cluster upgrade'" } else { "" };
-            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive, "archive_grace": grace });
+            let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive, "archive_grace": grace, "topic_defaults": topic_defaults::json(it.topic_defaults) });
             let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\narchive-grace: {grace}\n",
+                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\narchive-grace: {grace}\n{}",
                     it.shards,
-                    it.archive.as_deref().unwrap_or("none")
+                    it.archive.as_deref().unwrap_or("none"),
+                    topic_defaults::text(it.topic_defaults)
                 ),
             )
         }
@@ -104,6 +107,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             archive_grace,
             take_over_archive,
             abandon_archive,
+            defaults,
             flags,
         } => {
             let mut archive = archive.as_deref().map(normalise).transpose()?;
@@ -123,6 +127,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 replacement.map(|it| Change::AbandonArchive(it, id)),
                 take_over_archive.then_some(Change::TakeOverArchive),
                 archive_grace.map(|it| Change::ArchiveGrace(it.as_secs_f64().ceil() as u64)),
+                defaults.change()?,
             ];
             let mut changes = Vec::from_iter(changes.into_iter().flatten());
             if changes.len() > 1 && client.level().await.map_err(catalog_failure)? >= Level::V5 {

@@ -10,6 +10,7 @@ pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod op;
 pub(crate) mod replica;
+mod topic_defaults;
 pub(crate) mod topics;
 pub(crate) mod user;
 

@@ -60,10 +60,10 @@ pub(crate) struct Create {
     /// The topics
     #[arg(required = true, value_name = "TOPIC", value_delimiter = ',', value_parser = parse_topic)]
     topics: Vec<String>,
-    /// Number of partitions
-    #[arg(long, short, value_name = "N", default_value = "1", value_parser = parse_count::<i32>)]
-    partitions: i32,
-    /// Number of replicas, 1 to 7; 2 becomes 3 [default: 3, as soon as there are 3 members]
+    /// Number of partitions [default: the cluster's, or 1]
+    #[arg(long, short, value_name = "N", value_parser = parse_count::<i32>)]
+    partitions: Option<i32>,
+    /// Number of replicas, 1 to 7; 2 becomes 3 [default: the cluster's, or 3 as soon as there are 3 members]
     #[arg(long, short, alias = "replication-factor", value_name = "N")]
     replicas: Option<i16>,
     /// A setting under Kafka's name; may be repeated
@@ -179,6 +179,7 @@ fn edit(planner: Planner, old: Settings, edits: &[Edit]) -> Result<Settings, Fai
 
 /// Adds a step for each setting that changes.
 fn add_steps(plan: &mut Plan, old: &Settings, new: &Settings) {
+    let (old, new) = (topic::in_effect(old), topic::in_effect(new));
     for name in BTreeSet::from_iter(old.keys().chain(new.keys())) {
         plan.steps.push(match (old.get(name), new.get(name)) {
             (Some(old), Some(new)) if old == new => continue,
@@ -192,9 +193,9 @@ fn add_steps(plan: &mut Plan, old: &Settings, new: &Settings) {
 async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, Failure> {
     let overview = overview(client).await?;
     let planner = Planner::new(&overview);
-    let settings = edit(planner, Settings::new(), &args.settings)?;
-    let replicas = args.replicas.map(|factor| planner.replicas(factor));
-    let replicas = replicas.transpose().map_err(invalid)?;
+    let settings = edit(planner, planner.new_settings(), &args.settings)?;
+    let replicas = planner.new_replicas(args.replicas).map_err(invalid)?;
+    let count = args.partitions.or(planner.default_partitions()).unwrap_or(1);
     let mut names = BTreeSet::from_iter(args.topics.iter().map(String::as_str));
     for Topic { name, .. } in topic::all(&overview) {
         match (names.remove(name), args.if_not_exists) {
@@ -207,7 +208,6 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         }
     }
     for name in names {
-        let count = args.partitions;
         let change = planner.create(name, count, replicas, &settings);
         let change = change.map_err(invalid)?;
         check_vacant(client, name, 0..count)?;
@@ -232,7 +232,7 @@ async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Fa
     }
     let mut edits = args.settings;
     edits.extend(args.reset.iter().map(|name| Edit::new(name, None)));
-    let old = topic.settings();
+    let old = topic.stored_settings();
     let new = edit(planner, old.clone(), &edits)?;
     let replicas = args.replicas.map(|factor| planner.replicas(factor));
     let replicas = replicas.transpose().map_err(invalid)?;
@@ -284,7 +284,7 @@ async fn grow(
     let change = Planner::grow(
         name,
         old..count,
-        &topic.settings(),
+        &topic.stored_settings(),
         voters,
         first.wanted_replicas,
         first.max_record_size,

@@ -120,7 +120,10 @@ fn the_upgrade_records_the_topics_that_0_1_6_has_given_settings() {
     // What the new release stores before the upgrade, the old one can open.
     restart(&mut fleet, "n1", current());
     fleet.run("topic create late -p 2 -c retention.ms=7d");
+    let set_default = "cluster set --topic-partitions 2";
+    fleet.fails(5, set_default, "need feature level 6");
     restart(&mut fleet, "n1", &old);
+    fleet.fails(5, set_default, "need feature level 6");
     restart(&mut fleet, "n1", current());
 
     fleet.run("cluster upgrade --timeout 60s");

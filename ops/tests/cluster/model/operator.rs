@@ -121,9 +121,15 @@ impl<'a> Operator<'a> {
             pick(&mut self.rng, &[50_000, 1 << 20])
         );
         let size_max = if self.world.mix.large { LARGE_SIZE_MAX } else { 1_048_588 };
-        self.run(&format!(
-            "topic create {topic} -p {count} --if-not-exists {flags} {segments} -c max.message.bytes={size_max}"
-        ));
+        let mut own_flags = format!("-p {count} -c max.message.bytes={size_max}");
+        if self.old_nodes.is_empty() && binary() == current() && self.rng.bool() {
+            // The topic's own retention overrides that default, and no other topic may take it.
+            self.run(&format!(
+                "cluster set --topic-partitions {count} --topic-max-record-size {size_max} --topic-retain-for 1s"
+            ));
+            own_flags.clear();
+        }
+        self.run(&format!("topic create {topic} --if-not-exists {flags} {segments} {own_flags}"));
     }
 
     /// Acts at random for [`DURATION`], and prefers more and more what the mix has drawn and the seed has not

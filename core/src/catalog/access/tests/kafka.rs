@@ -137,6 +137,22 @@ fn a_delegates_password_never_leads_to_a_grant() {
 }
 
 #[test]
+fn the_defaults_for_topics_need_the_right_to_configure_the_cluster() {
+    let catalog = &mut catalog();
+    let acls = [
+        acl("tool", Operation::AlterConfigs, Kind::Cluster, CLUSTER_NAME),
+        acl("owner", Operation::AlterConfigs, Kind::Topic, "*"),
+    ];
+    access(catalog, acls.map(AccessChange::AddAcl)).unwrap();
+    for (user, is_allowed) in [("tool", true), ("owner", false)] {
+        let change = json!({"set_topic_defaults": {"partitions": 2}});
+        let request = json!({"apply": {"id": 1, "change": change, "on_behalf_of": user}});
+        let request = serde_json::from_value(request).unwrap();
+        assert_eq!(catalog.policy.authorise(principal("node"), &request).is_ok(), is_allowed);
+    }
+}
+
+#[test]
 fn a_connection_does_not_pass_to_a_new_user_of_the_same_name() {
     let (mut catalog, mut guard) = (catalog(), guard());
     let connect = || Remote::new(Credential::Accepted(principal("reader")));

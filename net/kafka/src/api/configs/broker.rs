@@ -1,8 +1,8 @@
-//! The settings of a broker. Only the replication throttle can be changed: it takes the place of the
+//! The settings of one broker. Only the replication throttle can be changed here: it takes the place of the
 //! cluster's rate limit for moves.
 
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult as Entry;
-use ringwood_core::topology::Level;
+use ringwood_core::topology::{Level, TopicDefault};
 use ringwood_net::client::admin::Change;
 
 use super::entry;
@@ -42,8 +42,8 @@ const TOPIC_DEFAULTS: &[(&str, &str)] = &[
 ];
 
 pub(super) fn unchangeable() -> Error {
-    let cause = "only the settings of topics, and the replication throttle of one broker, can be \
-                 changed; the others are flags of `ringwood serve`";
+    let cause = "only the settings of topics, the defaults for new topics (--entity-default) and the \
+                 replication throttle of one broker can be changed; the others are flags of `ringwood serve`";
     Error::new(Code::InvalidRequest, cause)
 }
 
@@ -124,12 +124,18 @@ pub(super) fn broker_entries(
         settings::with_defaults(&unset, in_sync_min).filter_map(|(name, value, kind)| {
             Some((TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1, value, kind))
         });
-    let fixed = own.into_iter().chain(defaults);
-    let fixed = fixed.map(|(name, value, kind)| entry(name, &value, kind).with_read_only(true));
+    let is_overridden = |name| {
+        TopicDefault::named(name).is_some_and(|it| topology.topic_defaults.get(it).is_some())
+    };
+    let fixed = own.into_iter().chain(defaults).filter(|(name, ..)| !is_overridden(name));
+    let fixed = fixed.map(|(name, value, kind)| {
+        entry(name, &value, kind).with_read_only(TopicDefault::named(name).is_none())
+    });
+    let shared = super::defaults::entries(topology.topic_defaults);
     let rates = topology.move_rate_limit.into_iter().flat_map(|rate| {
         RATES.map(|name| entry(name, &rate.to_string(), LONG).with_config_source(SOURCE_BROKER))
     });
-    Ok(fixed.chain(rates).collect())
+    Ok(fixed.chain(shared).chain(rates).collect())
 }
 
 pub(super) async fn throttle(

@@ -1,6 +1,7 @@
 //! Describes and changes the settings of topics and brokers.
 
 mod broker;
+mod defaults;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,8 @@ use crate::wire::{Code, Error, SOURCE_DEFAULT, status, text};
 const RESOURCE_TOPIC: i8 = 2;
 const RESOURCE_BROKER: i8 = 4;
 const SOURCE_TOPIC: i8 = 1;
+/// A default that was set for all brokers.
+const SOURCE_CLUSTER: i8 = 3;
 
 fn entry(name: &str, value: &str, kind: Kind) -> Entry {
     Entry::default()
@@ -43,6 +46,9 @@ pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool)
                 let warning = warning.as_deref().filter(|_| name == settings::MIN_INSYNC_REPLICAS);
                 let entry = entry(name, &value, kind).with_config_source(SOURCE_TOPIC);
                 entry.with_documentation(warning.map(text))
+            }
+            false if settings::defaults::value(set, name).is_some() => {
+                entry(name, &value, kind).with_config_source(SOURCE_CLUSTER)
             }
             false => entry(name, &value, kind),
         }
@@ -103,10 +109,22 @@ async fn entries(
             Ok(topic_entries(&settings::of(&first), first.voters.len(), first.has_spare))
         }
         // The empty name stands for the dynamic defaults of all brokers.
-        RESOURCE_BROKER if name.is_empty() => Ok(Vec::new()),
+        RESOURCE_BROKER if name.is_empty() => {
+            Ok(defaults::entries(cluster.topology().topic_defaults).collect())
+        }
         RESOURCE_BROKER => broker::broker_entries(cluster, options, user, name),
         _ => Err(Error::new(Code::InvalidRequest, "only topics and brokers have settings")),
     }
+}
+
+fn check_edits(edits: &[Edit], replaces: bool) -> Result<(), Error> {
+    let names = BTreeSet::from_iter(edits.iter().map(|it| &it.name));
+    let lacks_value = |it: &Edit| !replaces && it.operation != 1 && it.value.is_none();
+    if names.len() < edits.len() || edits.iter().any(lacks_value) {
+        let cause = "a setting is given twice, or without a value";
+        return Err(Error::new(Code::InvalidRequest, cause));
+    }
+    Ok(())
 }
 
 /// Whether a change that sets nothing new may still give a partition the settings of the first.
@@ -138,7 +156,12 @@ pub(crate) async fn alter_configs(
         let altered = async {
             if kind != RESOURCE_TOPIC {
                 user.check_cluster(Operation::AlterConfigs)?;
-                if kind != RESOURCE_BROKER || name.is_empty() || replaces {
+                if kind == RESOURCE_BROKER && name.is_empty() {
+                    check_edits(&edits, replaces)?;
+                    caught_up.clone()?;
+                    return defaults::alter(cluster, user, &edits, replaces, is_dry_run).await;
+                }
+                if kind != RESOURCE_BROKER || replaces {
                     return Err(broker::unchangeable());
                 }
                 caught_up.clone()?;
@@ -146,17 +169,10 @@ pub(crate) async fn alter_configs(
             }
             user.check_topic(Operation::AlterConfigs, &name)?;
             cluster.check_writable(&name)?;
-            let names = BTreeSet::from_iter(edits.iter().map(|it| &it.name));
-            let lacks_value = |it: &Edit| !replaces && it.operation != 1 && it.value.is_none();
-            if names.len() < edits.len() || edits.iter().any(lacks_value) {
-                return Err(Error::new(
-                    Code::InvalidRequest,
-                    "a setting is given twice, or without a value",
-                ));
-            }
+            check_edits(&edits, replaces)?;
             caught_up.clone()?;
             let old = settings::of(&*cluster.partition(&name, 0).await?);
-            let base = if replaces { Settings::new() } else { old.clone() };
+            let base = if replaces { settings::defaults::only(&old) } else { old.clone() };
             let planner = cluster.planner();
             let new = planner.edit(base, &edits)?;
             if new == old && !needs_alignment(cluster, &name).await? {

@@ -3,6 +3,7 @@
 //! The catalog stores them as text with the topic's first partition. Retention and compaction are
 //! also properties of each log, which `log alter` can change, so they are read back from there.
 
+pub(crate) mod defaults;
 pub(crate) mod tiering;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use self::Kind::{Boolean, Choice, Int, Long, Policy, Ratio, Replicas, Text};
 use crate::wire::request::Edit;
 use crate::wire::{Code, Error};
 
-/// The settings that differ from their defaults, or that were set to them.
+/// The settings that differ from their defaults, or that were set to them, and the copied [`defaults`].
 pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -162,7 +163,7 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
 
 /// The value of a numeric setting, unless it is unset or negative.
 fn number(settings: &Settings, name: &str) -> Option<u64> {
-    settings.get(name)?.parse().ok()
+    defaults::value(settings, name)?.parse().ok()
 }
 
 fn ratio(settings: &Settings) -> Option<f64> {
@@ -192,7 +193,7 @@ pub(crate) fn with_defaults(
     in_sync_min: usize,
 ) -> impl Iterator<Item = (&'static str, String, Kind)> {
     ALL.iter().filter_map(move |&(name, default, kind)| {
-        let value = match set.get(name) {
+        let value = match defaults::value(set, name) {
             Some(value) => value.clone(),
             None if name == MIN_INSYNC_REPLICAS => in_sync_min.to_string(),
             None => default?.into(),
@@ -215,7 +216,9 @@ pub(crate) fn reconcile(
     tiering: Tiering,
 ) -> Settings {
     let (mut settings, limits) = (settings.clone(), retention.unwrap_or_default());
-    settings.extend(record_size_max.map(|it| (MESSAGE_BYTES.into(), it.to_string())));
+    if record_size_max.is_some() {
+        reconcile_number(&mut settings, MESSAGE_BYTES, record_size_max, 1);
+    }
     let stored = policy(&settings);
     let compacts = compaction.is_on();
     let deletes =
@@ -251,6 +254,10 @@ fn reconcile_number(settings: &mut Settings, name: &str, limit: Option<u64>, uni
             Some(limit) => settings.insert(name.into(), limit.to_string()),
             None => settings.remove(name),
         };
+        // A copied default must not take the place of the limit that the log has lost.
+        if limit.is_none() && number(settings, name).is_some() {
+            settings.insert(name.into(), "-1".into());
+        }
     }
 }
 
@@ -294,8 +301,8 @@ pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
     let ((compacted, deleted), (compacts, deletes)) = (policy(old), policy(new));
     let changed = |name: &str| {
         let applies = |deletes: bool| deletes || !is_retention(name);
-        let value = new.get(name).filter(|_| applies(deletes));
-        let differs = old.get(name).filter(|_| applies(deleted)) != value;
+        let value = defaults::value(new, name).filter(|_| applies(deletes));
+        let differs = defaults::value(old, name).filter(|_| applies(deleted)) != value;
         // A policy without `delete` also overrides the nodes' flags.
         (differs || applies(deleted) && !applies(deletes)).then(|| value.and(number(new, name)))
     };

@@ -190,6 +190,8 @@ impl Scrape {
         let log_count = topology.logs.iter().filter(|(group, log)| **group != CATALOG && !log.is_kept()).count();
         out.gauge("cluster_logs", "Logs in the cluster.", log_count)?;
         out.gauge("cluster_nodes", "Nodes in the cluster.", topology.nodes.len())?;
+        let defaults = topology.topic_defaults.values().map(|(default, value)| (default.name(), value));
+        out.gauges("cluster_topic_default", "The defaults for new topics that are set, under Kafka's names.", "setting", defaults)?;
         let reassigning = topology.logs.values().filter(|log| log.reassignment.is_some());
         out.gauge("cluster_reassignments", "Partitions that a Kafka client's reassignment is moving.", reassigning.count())?;
         out.gauge("cluster_rack_risk_logs", "Logs that the loss of one rack would stop.", self.rack_risks.len())?;
@@ -436,6 +438,7 @@ mod tests {
                 level: ringwood_core::topology::Level::LATEST,
                 identity: 1,
                 restriction_revision: 0,
+                topic_defaults: <_>::default(),
                 shard_count: 16,
                 move_rate_limit: None,
                 archive: Some(<_>::default()),
