@@ -122,14 +122,18 @@ impl<'a> Operator<'a> {
         );
         let size_max = if self.world.mix.large { LARGE_SIZE_MAX } else { 1_048_588 };
         let mut own_flags = format!("-p {count} -c max.message.bytes={size_max}");
-        if self.old_nodes.is_empty() && binary() == current() && self.rng.bool() {
-            // The topic's own retention overrides that default, and no other topic may take it.
+        let has_level_6 = self.old_nodes.is_empty() && binary() == current();
+        if has_level_6 && (count > 1 || self.rng.bool()) {
+            // The topic's own retention overrides that default, and no existing topic may take it.
             self.run(&format!(
                 "cluster set --topic-partitions {count} --topic-max-record-size {size_max} --topic-retain-for 1s"
             ));
             own_flags.clear();
         }
         self.run(&format!("topic create {topic} --if-not-exists {flags} {segments} {own_flags}"));
+        if has_level_6 && count > 1 {
+            self.recreate_first_partition(topic, logs);
+        }
     }
 
     /// Acts at random for [`DURATION`], and prefers more and more what the mix has drawn and the seed has not
@@ -400,9 +404,6 @@ impl<'a> Operator<'a> {
         self.cluster.fleet().run(&format!("topic delete {topic} --yes --timeout 60s"));
         self.await_unlisted(topic);
         self.create((topic, logs));
-        if logs.len() > 1 && self.old_nodes.is_empty() && binary() == current() {
-            self.recreate_first_partition(topic, logs);
-        }
         world.count(Count::Recreations);
     }
 
