@@ -5,11 +5,11 @@
 //! member has held the partition since before the event. The member then has to give the partition up, so that it
 //! continues at the stored offset, and its later commits count.
 //!
+//! The same holds for such a member that passes the cut although the group had not reached it. librdkafka drops the
+//! records that it has fetched but not delivered when it seeks to the cut.
+//!
 //! Without a member, only the epoch shows that a commit is outdated. Epoch 0 then counts if the client's library
 //! never sends it for none.
-//!
-//! The rule for members also holds for such a member that passes the cut although the group had not reached it. librdkafka drops the
-//! records that it has fetched but not delivered when it seeks to the cut.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
