@@ -15,6 +15,8 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -22,6 +24,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 PRODUCT = re.compile(r"(core|net|net/kafka|bench|ops|ops/lib)/src/.*\.rs")
 NOT_PRODUCT = re.compile(r"/tests(/|\.rs)|^core/src/(sim/|bugs)")
+# cargo-mutants guesses these constructors for any generic type. They hardly ever exist, and each try costs a build.
+GUESSED = re.compile(r" with .*\b(?!Arc|Rc|Box|BTree|Hash|VecDeque)[A-Z]\w*::(new|from|from_iter)\(")
 # The test targets of each package that start no other process.
 TARGETS = {
     "ringwood-core": ["--lib", "--test=it"],
@@ -157,11 +161,15 @@ class Copy:
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
 
-    def plant(self, mutant: Mutant) -> None:
-        subprocess.run(["patch", "--quiet", mutant.file], cwd=self.source, input=mutant.diff, text=True, check=True)
-
-    def restore(self, mutant: Mutant) -> None:
-        (self.source / mutant.file).write_bytes((ROOT / mutant.file).read_bytes())
+    @contextmanager
+    def planted(self, mutant: Mutant) -> Iterator[None]:
+        path = self.source / mutant.file
+        original = path.read_bytes()
+        subprocess.run(["patch", "--quiet", path], input=mutant.diff, text=True, check=True)
+        try:
+            yield
+        finally:
+            path.write_bytes(original)
 
     def build(self, package: str, target: str) -> tuple[str, Path] | None:
         """Returns the test program and its package's folder, or `None` if the code does not compile."""
@@ -189,8 +197,7 @@ class Campaign:
         """Runs the related tests or the others, for at most `seconds` in each target."""
         words = subject_words([mutant.file, *self.changed_tests])
         has_timed_out = False
-        self.copy.plant(mutant)
-        try:
+        with self.copy.planted(mutant):
             for target in TARGETS[mutant.package]:
                 built = self.copy.build(mutant.package, target)
                 if not built:
@@ -208,8 +215,6 @@ class Campaign:
                     catchers = self.catchers.setdefault((mutant.package, target), set())
                     catchers.update([run.failed_test] if run.failed_test else [])
                     return
-        finally:
-            self.copy.restore(mutant)
         if wants_related:
             mutant.result = Result.STALLED if has_timed_out else Result.SURVIVED
         else:
@@ -255,7 +260,7 @@ def list_mutants(source: Path, selection: list[str]) -> list[Mutant]:
     command = ["cargo", "mutants", "--workspace", "--list", "--json", "--no-config", *selection]
     listed = json.loads(subprocess.check_output(command, cwd=source, text=True) or "[]")
     mutants = [Mutant(entry["name"], entry["package"], entry["file"], entry["diff"]) for entry in listed]
-    return [mutant for mutant in mutants if is_product(mutant.file)]
+    return [mutant for mutant in mutants if is_product(mutant.file) and not GUESSED.search(mutant.name)]
 
 
 def report(mutants: list[Mutant]) -> bool:
