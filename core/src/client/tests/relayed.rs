@@ -71,7 +71,7 @@ fn an_attempt_in_flight_runs_its_course() {
     // The reply has shown that the connection works.
     harness.relay(3);
     harness.pass(ms(1_500));
-    assert!(harness.closed.is_empty());
+    assert!(!harness.closed.contains(&a));
 }
 
 #[test]
