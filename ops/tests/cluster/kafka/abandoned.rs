@@ -67,7 +67,8 @@ fn a_returning_broker_does_not_forward_the_request_of_a_closed_connection() {
         brokers.fleet.signal("n1", Signal::CONT);
 
         eventually("both old batches are abandoned or stored", || {
-            scrape(&http)["kafka_abandoned_batches_total"] == 2.0 || stored(&brokers) != "first new"
+            let abandoned_count = scrape(&http).remove("kafka_abandoned_batches_total");
+            abandoned_count == Some(2.0) || stored(&brokers) != "first new"
         });
         store(&mut waiting, "last");
         assert_eq!(stored(&brokers), "first new last");
