@@ -5,13 +5,15 @@
 //! | --- | --- |
 //! | one copy of a list | The list is written again. |
 //! | a map that memory has | The same. |
+//! | a table that the start lacked, and that is back | Memory gets its spans. |
 //! | a table | Its spans in memory move into their maps, so that a restart does not need it. |
 //! | a table, or a map that memory lacks | It is rebuilt from the other lists, but only after a scrub has found all blocks without it. A list that lacks a span would let the span's file be deleted. |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::disk::{Name, ReadDisk, WriteDisk, read_copies, read_list};
-use super::{SharedFiles, Span, State, lock};
+use super::disk::{Name, ReadDisk, WriteDisk, read_copies, read_list, read_map};
+use super::losses::StoredMap;
+use super::{Resolved, SharedFiles, Span, State, lock};
 use crate::limits::SECTOR_SIZE;
 use crate::log::segment::span::{Segment, SpanList};
 
@@ -49,7 +51,11 @@ impl SharedFiles {
             if has_map && let (list, false) = read_copies(disk, name)? {
                 found.lists.insert(name, list.is_some());
             }
-            for span in self.resolve(disk, segment)?.0.spans {
+            let Resolved { list, map, .. } = self.resolve(disk, segment)?;
+            if state.losses.is_map_lost(segment, map) {
+                found.lists.insert(name, false);
+            }
+            for span in list.spans {
                 if !covers(covered, segment, span.range().start)
                     || emptied.contains(&span.file)
                     || disk.size(Name::Shared(span.file))?.is_some()
@@ -108,6 +114,8 @@ impl SharedFiles {
         covered: &Covered,
         is_verified: bool,
     ) -> Result<Findings, D::Error> {
+        self.read_older_tables(disk)?;
+        self.read_returned_tables(disk)?;
         let mut found = self.check(disk, covered)?;
         let known = std::mem::take(&mut lock(&self.state).lost_lists);
         let is_verified = is_verified && found.lists.iter().all(|it| *it.1 || known.contains(it.0));
@@ -122,6 +130,18 @@ impl SharedFiles {
         Ok(found)
     }
 
+    fn read_returned_tables<D: ReadDisk>(&self, disk: &D) -> Result<(), D::Error> {
+        let state = &mut *lock(&self.state);
+        for file in state.losses.lost_tables.clone() {
+            if let Some(table) = read_list(disk, Name::Table(file))? {
+                lock(&self.lookup).add(table.spans);
+                state.losses.lost_tables.remove(&file);
+            }
+        }
+        state.space.release(&[]);
+        Ok(())
+    }
+
     /// Returns whether the list is valid now, or no longer needed.
     fn rewrite<D: WriteDisk>(
         &self,
@@ -130,18 +150,31 @@ impl SharedFiles {
         is_verified: bool,
     ) -> Result<bool, D::Error> {
         let state = &mut *lock(&self.state);
-        let list = match (name, read_list(disk, name)?) {
-            (Name::Table(file), _) if !state.space.has(file) => return Ok(true),
-            (Name::Map(segment), _) if state.is_deleted(disk, segment)? => return Ok(true),
-            (_, Some(list)) => Some(list),
-            (Name::Table(file), None) => self.rebuild_table(disk, state, file, is_verified)?,
-            (Name::Map(segment), None) => self.rebuild_map(disk, state, segment, is_verified)?,
-            _ => None,
+        let list = match name {
+            Name::Table(file) if !state.space.has(file) => return Ok(true),
+            Name::Map(segment) if state.is_deleted(disk, segment)? => return Ok(true),
+            Name::Table(file) => match read_list(disk, name)? {
+                None => self.rebuild_table(disk, state, file, is_verified)?,
+                table => table,
+            },
+            Name::Map(segment) => match read_map(disk, segment)? {
+                (list, map @ StoredMap::Valid { .. })
+                    if !state.losses.is_map_lost(segment, map) =>
+                {
+                    Some(list)
+                }
+                _ => self.rebuild_map(disk, state, segment, is_verified)?,
+            },
+            Name::Shared(_) | Name::Segment(_) => unreachable!("only lists are rewritten"),
         };
         let Some(list) = list else { return Ok(false) };
         disk.put(name, &list.encode())?;
-        if let Name::Map(segment) = name {
-            self.merge(disk, state, segment)?;
+        match name {
+            Name::Map(segment) => _ = self.merge(disk, state, segment)?,
+            Name::Table(file) if state.losses.lost_tables.remove(&file) => {
+                lock(&self.lookup).add(list.spans);
+            }
+            _ => {}
         }
         state.space.release(&[]);
         Ok(true)
@@ -150,7 +183,7 @@ impl SharedFiles {
     fn rebuild_table<D: WriteDisk>(
         &self,
         disk: &mut D,
-        state: &State,
+        state: &mut State,
         file: u64,
         is_verified: bool,
     ) -> Result<Option<SpanList>, D::Error> {
@@ -163,8 +196,11 @@ impl SharedFiles {
                 self.merge(disk, state, segment)?;
             }
             if is_verified {
-                let all = self.resolve(disk, segment)?.0.spans;
-                spans.extend(all.into_iter().filter(|it| it.file == file));
+                let Resolved { list, map, .. } = self.resolve(disk, segment)?;
+                if state.losses.is_map_lost(segment, map) {
+                    return Ok(None);
+                }
+                spans.extend(list.spans.into_iter().filter(|it| it.file == file));
             }
         }
         let next_file = file + 1;
@@ -178,7 +214,12 @@ impl SharedFiles {
         segment: Segment,
         is_verified: bool,
     ) -> Result<Option<SpanList>, D::Error> {
-        let (known, next_file) = (self.resolve(disk, segment)?.0.spans, state.next_file);
+        if !is_verified && !state.losses.lost_tables.is_empty() {
+            return Ok(None);
+        }
+        let list = self.resolve(disk, segment)?.list;
+        let next_file = state.next_file_of_map(segment, &list);
+        let known = list.spans;
         // Only spans that were read from the map show that memory has all of it.
         let is_from_map = |it: &Span| state.space.has(it.file) && !known.contains(it);
         let cached = self.cached(segment).filter(|it| it.iter().any(is_from_map));

@@ -1,10 +1,12 @@
 //! The file operations that a host provides for shared files.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::Span;
+use super::losses::StoredMap;
 use crate::id::GroupId;
 use crate::log::segment::span::{LIST_SIZE_MAX, Segment, SpanList};
 
@@ -47,6 +49,8 @@ pub trait ReadDisk {
     fn size(&self, name: Name) -> Result<Option<u64>, Self::Error>;
     /// Reads into zeroed memory. Missing and unreadable bytes stay zero.
     fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, Self::Error>;
+    /// Whether a segment's own file may have bytes in this range. A hole has none.
+    fn has_data(&self, segment: Segment, range: Range<u64>) -> Result<bool, Self::Error>;
     /// Makes the next read of a file come from the disk, and not from a cache.
     fn uncache(&self, _name: Name) {}
 }
@@ -69,28 +73,58 @@ pub trait WriteDisk: ReadDisk {
 
 /// Reads a table or a map; `None` if it is missing, corrupt or another file's.
 pub(super) fn read_list<D: ReadDisk>(disk: &D, name: Name) -> Result<Option<SpanList>, D::Error> {
-    Ok(decode(&read_whole(disk, name)?, name))
+    Ok(read_whole(disk, name)?.and_then(|bytes| decode(&bytes, name)))
 }
 
-/// The same from the disk itself, and whether both copies are valid.
+/// The spans that the tables list for a segment, including cancelled ones. It reads all tables.
+pub fn listed_spans<D: ReadDisk>(disk: &D, segment: Segment) -> Result<Vec<Span>, D::Error> {
+    let mut spans = Vec::new();
+    for file in BTreeSet::from_iter(disk.shared_files()?) {
+        let table = read_list(disk, Name::Table(file))?.unwrap_or_default();
+        spans.extend(table.spans.into_iter().filter(|span| span.segment == segment));
+    }
+    Ok(spans)
+}
+
+/// Reads a segment's map. The list is empty unless the map is valid.
+pub(super) fn read_map<D: ReadDisk>(
+    disk: &D,
+    segment: Segment,
+) -> Result<(SpanList, StoredMap), D::Error> {
+    let name = Name::Map(segment);
+    let Some(bytes) = read_whole(disk, name)? else {
+        return Ok((SpanList::default(), StoredMap::Missing));
+    };
+    let Some(list) = decode(&bytes, name) else {
+        return Ok((SpanList::default(), StoredMap::Unreadable));
+    };
+    let map = StoredMap::Valid { next_file: list.next_file };
+    Ok((list, map))
+}
+
+/// Reads a table or a map from the disk itself, and whether both copies are valid.
 pub(super) fn read_copies<D: ReadDisk>(
     disk: &D,
     name: Name,
 ) -> Result<(Option<SpanList>, bool), D::Error> {
     disk.uncache(name);
-    let bytes = read_whole(disk, name)?;
+    let bytes = read_whole(disk, name)?.unwrap_or_default();
     let list = decode(&bytes, name);
     let is_whole = list.as_ref().is_some_and(|it| it.encode() == bytes);
     Ok((list, is_whole))
 }
 
-fn read_whole<D: ReadDisk>(disk: &D, name: Name) -> Result<Vec<u8>, D::Error> {
-    let Some(size) = disk.size(name)?.filter(|size| *size <= LIST_SIZE_MAX) else {
-        return Ok(Vec::new());
+/// `None` if the file is missing.
+fn read_whole<D: ReadDisk>(disk: &D, name: Name) -> Result<Option<Vec<u8>>, D::Error> {
+    let Some(size) = disk.size(name)? else {
+        return Ok(None);
     };
+    if size > LIST_SIZE_MAX {
+        return Ok(Some(Vec::new()));
+    }
     let mut bytes = vec![0; size as usize];
     disk.read(name, 0, &mut bytes)?;
-    Ok(bytes)
+    Ok(Some(bytes))
 }
 
 fn decode(bytes: &[u8], name: Name) -> Option<SpanList> {

@@ -37,8 +37,18 @@ impl Lookup {
         self.version += 1;
         for span in spans {
             self.cache.remove(&span.segment);
-            self.recent.entry(span.segment).or_default().push(span);
+            let recent = self.recent.entry(span.segment).or_default();
+            // A table that is put back can be older than others.
+            recent.insert(recent.partition_point(|it| it.file <= span.file), span);
         }
+    }
+
+    /// A segment's span in this file is cancelled.
+    pub(super) fn drop_span(&mut self, segment: Segment, file: u64) {
+        let mut spans = self.recent(segment).to_vec();
+        spans.retain(|span| span.file != file);
+        self.drop_recent(segment);
+        self.add(spans);
     }
 
     pub(super) fn recent(&self, segment: Segment) -> &[Span] {

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::disk::{Found, Name, ReadDisk, WriteDisk, copy, read_list};
-use super::{SharedFiles, Span, State, lock};
+use super::{Resolved, SharedFiles, Span, State, lock};
 use crate::bugs::{self, Bug};
-use crate::id::{GroupId, Nanos};
+use crate::id::Nanos;
 use crate::limits::{JOURNAL_FILE_COUNT, SECTOR_SIZE};
 use crate::log::segment::span::{Segment, Usage};
 
@@ -60,7 +60,7 @@ impl File {
 struct Emptying {
     file: u64,
     /// The last one is next.
-    segments: Vec<Segment>,
+    spans: Vec<Span>,
     copied_size: u64,
 }
 
@@ -71,6 +71,8 @@ pub(super) struct Space {
     uncounted_below: u64,
     /// Files with a span that cannot be read, or whose table, segment or map is lost. They wait for a repair.
     damaged: BTreeSet<u64>,
+    /// Segments whose maps cannot be written. They wait for a repair too.
+    unmerged: BTreeSet<Segment>,
     wasteful_since: Option<Nanos>,
     emptying: Option<Emptying>,
     copied_size: u64,
@@ -112,6 +114,7 @@ impl Space {
     /// Segments no longer need these spans, and may have been repaired.
     pub(super) fn release(&mut self, spans: &[Span]) {
         self.damaged.clear();
+        self.unmerged.clear();
         for span in spans {
             if let Some(file) = self.files.get_mut(&span.file) {
                 file.live_size = file.live_size.saturating_sub(span.map.size());
@@ -182,6 +185,7 @@ impl SharedFiles {
         copy_size: u64,
     ) -> Result<Next, D::Error> {
         self.count(disk)?;
+        self.read_older_tables(disk)?;
         let mut state = lock(&self.state);
         let space = &mut state.space;
         let dead = space.intact().find(|(_, file)| file.live_size == 0);
@@ -194,7 +198,10 @@ impl SharedFiles {
             return self.punch(disk, file).map(|()| Next::Now);
         }
         if let Some(segment) = self.to_merge(space) {
-            return self.merge(disk, &state, segment).map(|()| Next::Now);
+            if !self.merge(disk, &mut state, segment)? {
+                state.space.unmerged.insert(segment);
+            }
+            return Ok(Next::Now);
         }
         if space.emptying.is_some() {
             return self.copy_next(disk, &mut state, copy_size);
@@ -212,7 +219,11 @@ impl SharedFiles {
         let half = self.table_count / 2;
         let files = space.files.keys().rev().skip(half - 1).take(half);
         let files: Vec<u64> = files.copied().collect();
-        self.oldest_recent(|group: GroupId| files.get(group.0 as usize % half).copied())
+        self.oldest_recent(|segment| {
+            let (group, _) = segment;
+            let limit = files.get(group.0 as usize % half).copied();
+            limit.filter(|_| !space.unmerged.contains(&segment))
+        })
     }
 
     /// Measures new files. After a start, it also counts the live bytes.
@@ -226,7 +237,7 @@ impl SharedFiles {
                 if state.is_deleted(disk, segment)? {
                     continue;
                 }
-                let (list, _) = self.resolve(disk, segment)?;
+                let list = self.resolve(disk, segment)?.list;
                 for span in list.spans.iter().filter(|span| span.file < below) {
                     let file = state.space.files.get_mut(&span.file);
                     file.into_iter().for_each(|it| it.live_size += span.map.size());
@@ -261,23 +272,36 @@ impl SharedFiles {
         Ok(segments)
     }
 
-    /// A segment stops needing a span only on evidence: a lost map or a missing directory is none.
-    fn need<D: ReadDisk>(
-        &self,
-        disk: &D,
-        state: &State,
-        segment: Segment,
-        file: u64,
-    ) -> Result<Need, D::Error> {
+    /// Whether a segment needs a span that a table lists. It stops needing it only on evidence: a lost map or a
+    /// missing directory is none.
+    fn need<D: ReadDisk>(&self, disk: &D, state: &State, listed: &Span) -> Result<Need, D::Error> {
+        let segment = listed.segment;
         if state.is_deleted(disk, segment)? {
             return Ok(Need::No);
         }
-        let (list, _) = self.resolve(disk, segment)?;
-        Ok(match list.spans.into_iter().find(|it| it.file == file) {
-            None if file < list.next_file => Need::No,
-            Some(span) if disk.size(Name::Segment(segment))?.is_some() => Need::Yes(span),
-            _ => Need::Unknown,
-        })
+        let Resolved { list, map, .. } = self.resolve(disk, segment)?;
+        if state.losses.is_map_lost(segment, map) {
+            return Ok(Need::Unknown);
+        }
+        let Some(own_size) = disk.size(Name::Segment(segment))? else {
+            return Ok(Need::Unknown);
+        };
+        if let Some(span) = list.spans.iter().find(|span| span.file == listed.file) {
+            return Ok(Need::Yes(span.clone()));
+        }
+        if listed.file >= list.next_file {
+            return Ok(Need::Unknown);
+        }
+        // The map may have been written while both the file and its table were away. Unlike a cancelled span, such a
+        // span leaves a hole inside the segment.
+        let Range { start, end } = listed.range();
+        let next = list.spans.iter().find(|span| span.range().end > start);
+        let is_replaced = next.is_some_and(|span| span.range().start < end);
+        let is_inside = next.is_some() || own_size > end;
+        if is_inside && !is_replaced && !disk.has_data(segment, start..end)? {
+            return Ok(Need::Unknown);
+        }
+        Ok(Need::No)
     }
 
     /// The spans that segments need of a file; `None` if that is unknown. Also corrects the estimate.
@@ -290,7 +314,7 @@ impl SharedFiles {
         let mut spans = Vec::new();
         for listed in table.unwrap_or_default().spans {
             let state = &mut *lock(&self.state);
-            match self.need(disk, state, listed.segment, file)? {
+            match self.need(disk, state, &listed)? {
                 Need::Yes(span) => spans.push(span),
                 Need::No => {}
                 Need::Unknown => {
@@ -322,6 +346,7 @@ impl SharedFiles {
         disk.delete(Name::Shared(file))?;
         disk.delete(Name::Table(file))?;
         state.space.files.remove(&file);
+        state.losses.lost_tables.remove(&file);
         lock(&self.lookup).drop_file(file);
         state.space.emptying.take_if(|it| it.file == file);
         Ok(())
@@ -343,7 +368,7 @@ impl SharedFiles {
             let counts = space.files[&file];
             space.emptying = (counts.dead_size() > counts.used_size() / part).then(|| Emptying {
                 file,
-                segments: spans.iter().map(|span| span.segment).collect(),
+                spans,
                 copied_size: 0,
             });
         }
@@ -359,14 +384,14 @@ impl SharedFiles {
     ) -> Result<Next, D::Error> {
         let job = state.space.emptying.as_ref().expect("checked by the caller");
         let (file, done) = (job.file, job.copied_size);
-        let next = job.segments.last().copied();
-        let Some(segment) = next.filter(|_| !bugs::is_on(Bug::SharedFileDeletedBeforeCopy)) else {
+        let next = job.spans.last().cloned();
+        let Some(listed) = next.filter(|_| !bugs::is_on(Bug::SharedFileDeletedBeforeCopy)) else {
             return self.delete(disk, state, file).map(|()| Next::Now);
         };
         if copy_size == 0 {
             return Ok(Next::Copy);
         }
-        let (found, size, is_last) = match self.need(disk, state, segment, file)? {
+        let (found, size, is_last) = match self.need(disk, state, &listed)? {
             Need::Yes(span) => {
                 let Range { start, end } = span.range();
                 let part = start + done..end.min(start + done + copy_size);
@@ -384,7 +409,7 @@ impl SharedFiles {
             space.damaged.insert(file);
             space.emptying = None;
         } else if is_last {
-            job.segments.pop();
+            job.spans.pop();
             job.copied_size = 0;
         }
         Ok(Next::Copy)

@@ -94,7 +94,8 @@ impl Restored {
 
     /// Whether the directory holds only what an unfinished restore has left.
     pub(crate) fn is_unfinished(dir: &Path) -> bool {
-        dir.join(MARKER).exists() && !dir.join(super::IDENTITY_FILE).exists()
+        let lacks_identity = matches!(dir.join(super::IDENTITY_FILE).try_exists(), Ok(false));
+        dir.join(MARKER).exists() && lacks_identity
     }
 
     /// Creates and marks the directory, which must be empty.

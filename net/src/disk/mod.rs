@@ -14,7 +14,7 @@
 //!               shared/<12 digits>.journal   a former journal file with blocks of many logs
 //!               shared/<12 digits>.table     whose blocks those are
 //!               packs/pack-<12 digits>       small segment writes of many logs
-//!               set-aside/                   what recoveries and incomplete repairs have replaced
+//!               set-aside/                   what recoveries and incomplete repairs have replaced, and unreadable packs
 //! ```
 //!
 //! Opening a missing journal or segment is an error, so a wiped or swapped disk is never taken for
@@ -24,6 +24,7 @@ mod batch;
 mod calibration;
 pub(crate) mod check;
 mod error;
+mod evidence;
 pub(super) mod file_read;
 mod file_system;
 pub(super) mod files;

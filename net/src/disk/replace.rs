@@ -3,12 +3,15 @@
 //! Copying the spans into the old file would need room for a second segment. Instead, a second name marks the new
 //! file as complete before the spans are cancelled, and a start finishes what a crash has interrupted.
 
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::SharedFiles;
 use rustix::fs::{AtFlags, OFlags};
 
+use super::evidence;
+use super::overlay::packs::io_error;
 use super::segments::{REPLACEMENT, numbers, relative_path};
 use super::{
     Directory, DiskError, Packs, log_name, mark_set_aside, open_directory, sync_directory,
@@ -71,16 +74,24 @@ impl Directory {
     pub fn finish_replacements(&self, shared: &SharedFiles) -> Result<(), DiskError> {
         for group in self.groups()? {
             let path = self.path.join(log_name(group));
-            let Ok(log) = open_directory(&path) else {
-                continue;
+            let log = match open_directory(&path) {
+                Err(DiskError::Missing { .. }) => continue,
+                opened => opened?,
             };
             for number in numbers(&log, &path, "segment-", COMPLETE)? {
                 let inode = |suffix| {
-                    let name = relative_path(group, number, suffix);
-                    rustix::fs::statat(&self.fd, name, AtFlags::empty()).map(|it| it.st_ino)
+                    let path = self.path.join(relative_path(group, number, suffix));
+                    match evidence::metadata(&path) {
+                        Ok(found) => Ok(found.map(|it| it.ino())),
+                        Err(error) => {
+                            let error = io_error(&error);
+                            Err(DiskError::Io { doing: "reading metadata of", path, error })
+                        }
+                    }
                 };
+                let replacement = inode(REPLACEMENT)?;
                 // Otherwise the file is installed, or an older release has discarded it.
-                if inode(REPLACEMENT).is_ok_and(|it| inode(COMPLETE) == Ok(it)) {
+                if replacement.is_some() && replacement == inode(COMPLETE)? {
                     shared.cancel(&mut self.shared(), (group, number))?;
                     self.replace_segment(group, number, false)?;
                 }
@@ -106,7 +117,33 @@ mod tests {
     use ringwood_core::id::GroupId;
 
     use super::*;
+    use crate::disk::evidence::faults::fail_each_read;
     use crate::disk::{Access, SharedReader};
+
+    #[test]
+    fn no_failed_read_discards_a_complete_replacement() {
+        let group = GroupId(1);
+        let prepare = || {
+            let dir = tempfile::tempdir().unwrap();
+            let directory =
+                Directory::open(dir.path(), Access::BufferedForDevelopmentOnly).unwrap();
+            directory.mend_segment(group, 0, 0, &[2; 4096]).unwrap();
+            directory.mark_complete((group, 0)).unwrap();
+            (directory, dir)
+        };
+        let start = |directory: &Directory| {
+            directory.finish_replacements(&SharedReader(directory.path().into()).open()?)?;
+            directory.discard_unfinished()
+        };
+        fail_each_read(
+            prepare,
+            |(directory, _)| drop(start(directory)),
+            |(directory, _)| {
+                start(directory).unwrap();
+                assert_eq!(std::fs::read(directory.segment_path(group, 0)).unwrap()[0], 2);
+            },
+        );
+    }
 
     #[test]
     fn a_start_installs_only_a_replacement_that_is_marked_as_complete() {

@@ -274,7 +274,7 @@ mod tests {
         directory.remove_segments(GROUP, 4).expect("it is there");
         directory.remove_if_empty(GROUP);
         assert!(directory.groups().expect("it is there").is_empty());
-        let entries = crate::disk::set_aside_segments(dir.path(), (GROUP, 3)).into_iter();
+        let entries = crate::disk::set_aside_segments(dir.path(), (GROUP, 3)).unwrap().into_iter();
         let first_byte =
             |entry: PathBuf| std::fs::read(entry.join(relative_path(GROUP, 3, ""))).unwrap()[0];
         assert_eq!(Vec::from_iter(entries.map(first_byte)), [1, 2, 9]);

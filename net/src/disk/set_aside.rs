@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `TIME-recovery` | the whole node |
 //! | `TIME-log-G-segment-N` | one segment, with its map, and the shared files that may hold its blocks, with their tables |
+//! | `TIME-pack-N` | a pack that the node has given up although it could not read all of it |
 //!
 //! The journal and the files beside it are overwritten in place, so they are copied. All others get hard links: their
 //! durable bytes never change, and a file with a second name is neither reused nor punched.
@@ -25,6 +26,8 @@ use ringwood_core::pack::Segment;
 use ringwood_core::shared::{Name, ReadDisk, Span};
 use rustix::io::Errno;
 
+use super::evidence::{self, list};
+use super::overlay::packs::ignore_loss;
 use super::segments::relative_path;
 use super::{
     Directory, DiskError, FILL_SIZE, LINK_SUFFIX, PACKS_DIRECTORY, SHARED_DIRECTORY, SharedReader,
@@ -51,10 +54,12 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> DiskError {
     }
 }
 
-/// The paths in a directory, in order. There are none if it cannot be read.
-fn list(directory: &Path) -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|it| it.path()).collect()
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> DiskError {
+    |error| DiskError::io("reading", path)(Errno::from_io_error(&error).unwrap_or(Errno::IO))
+}
+
+fn exists(path: &Path) -> io::Result<bool> {
+    Ok(evidence::metadata(path)?.is_some())
 }
 
 fn name_of(path: &Path) -> &str {
@@ -65,57 +70,89 @@ fn label_of(entry: &Path) -> &str {
     name_of(entry).split_once('-').map_or("", |it| it.1)
 }
 
-/// Calls `visit` for everything below a directory.
-fn walk(directory: &Path, visit: &mut impl FnMut(&fs::Metadata)) {
-    for path in list(directory) {
-        if let Ok(found) = path.symlink_metadata() {
-            visit(&found);
-            if found.is_dir() {
-                walk(&path, visit);
-            }
+/// Calls `visit` for everything below a directory. It follows no symbolic link.
+fn walk(directory: &Path, visit: &mut impl FnMut(&fs::Metadata)) -> io::Result<()> {
+    for path in list(directory)? {
+        let found = match path.symlink_metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            found => found?,
+        };
+        visit(&found);
+        if found.is_dir() {
+            walk(&path, visit)?;
         }
     }
+    Ok(())
 }
 
-fn entries(shard: &Path, label: &str) -> Vec<PathBuf> {
-    let all = list(&shard.join(SET_ASIDE_DIRECTORY)).into_iter();
-    all.filter(|it| label_of(it) == label).collect()
+fn entries(shard: &Path, label: &str) -> Result<Vec<PathBuf>, DiskError> {
+    let home = shard.join(SET_ASIDE_DIRECTORY);
+    let all = list(&home).map_err(unreadable(&home))?;
+    Ok(all.into_iter().filter(|it| label_of(it) == label).collect())
 }
 
 /// The entries that hold a whole node, oldest first.
-pub(crate) fn set_aside_nodes(root: &Path) -> Vec<PathBuf> {
+pub(crate) fn set_aside_nodes(root: &Path) -> Result<Vec<PathBuf>, DiskError> {
     entries(root, NODE_LABEL)
 }
 
 /// The entries that hold this segment, oldest first.
-#[must_use]
-pub fn set_aside_segments(shard: &Path, segment: Segment) -> Vec<PathBuf> {
+///
+/// # Errors
+/// `Io`.
+pub fn set_aside_segments(shard: &Path, segment: Segment) -> Result<Vec<PathBuf>, DiskError> {
     entries(shard, &segment_label(segment))
 }
 
-fn segment_entries(shard: &Path) -> impl Iterator<Item = (Segment, PathBuf)> + use<> {
-    let all = list(&shard.join(SET_ASIDE_DIRECTORY)).into_iter();
-    all.filter_map(|entry| {
+fn segment_entries(shard: &Path) -> io::Result<Vec<(Segment, PathBuf)>> {
+    let all = list(&shard.join(SET_ASIDE_DIRECTORY))?.into_iter();
+    let entries = all.filter_map(|entry| {
         let (group, number) = label_of(&entry).strip_prefix("log-")?.split_once("-segment-")?;
         let segment = (GroupId(group.parse().ok()?), number.parse().ok()?);
         Some((segment, entry))
-    })
+    });
+    Ok(entries.collect())
+}
+
+/// The shared files below this number may hold blocks that a segment's entry lacks.
+fn next_file_of(entry: &Path) -> io::Result<u64> {
+    // An entry for a `.lost` file is older than all shared files.
+    let Some(bytes) = evidence::read(&entry.join(NEXT_FILE_NAME))? else {
+        return Ok(0);
+    };
+    Ok(String::from_utf8_lossy(&bytes).parse().unwrap_or(u64::MAX))
+}
+
+/// Whether the shard has this file, and none of the entries has it too.
+fn is_in_no_entry(shard: &Path, name: Name, entries: &[&PathBuf]) -> io::Result<bool> {
+    let name = shared_path(name);
+    let Some(own) = evidence::metadata(&shard.join(&name))? else {
+        return Ok(false);
+    };
+    for entry in entries {
+        if evidence::metadata(&entry.join(&name))?.is_some_and(|it| it.ino() == own.ino()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The segments that a shared file may have blocks of.
 enum Owners {
     Listed(Vec<Segment>),
-    /// The file's table is lost.
+    /// The file's table is lost, or cannot be read.
     Any,
 }
 
 impl Owners {
     fn of(shard: &Path, file: u64) -> Self {
-        let table = fs::read(shard.join(shared_path(Name::Table(file))));
-        match table.ok().and_then(|it| SpanList::decode(&it)) {
-            Some(list) => Self::Listed(list.spans.iter().map(|it| it.segment).collect()),
-            None if shard.join(shared_path(Name::Shared(file))).exists() => Self::Any,
-            None => Self::Listed(Vec::new()),
+        let table = evidence::read(&shard.join(shared_path(Name::Table(file))));
+        if let Some(list) = table.ok().flatten().and_then(|it| SpanList::decode(&it)) {
+            return Self::Listed(list.spans.iter().map(|it| it.segment).collect());
+        }
+        match exists(&shard.join(shared_path(Name::Shared(file)))) {
+            Ok(false) => Self::Listed(Vec::new()),
+            Ok(true) | Err(_) => Self::Any,
         }
     }
 
@@ -135,7 +172,8 @@ fn shared_files(directory: &Path) -> Result<BTreeSet<u64>, DiskError> {
 pub(crate) fn set_aside_size(shards: &[PathBuf]) -> u64 {
     let (mut name_counts, mut size) = (BTreeMap::new(), 0);
     for shard in shards {
-        walk(&shard.join(SET_ASIDE_DIRECTORY), &mut |file| {
+        // After an error, the figure is too low.
+        let _ = walk(&shard.join(SET_ASIDE_DIRECTORY), &mut |file| {
             let count = name_counts.entry((file.dev(), file.ino())).or_insert(0);
             *count += 1;
             if file.is_dir() || *count == file.nlink() {
@@ -204,7 +242,8 @@ impl Entry<'_> {
             if source.read_exact_at(part, position).is_err() {
                 let positions = (position..).step_by(SECTOR_SIZE);
                 for (sector, at) in part.chunks_mut(SECTOR_SIZE).zip(positions) {
-                    if source.read_exact_at(sector, at).is_err() {
+                    if let Err(error) = source.read_exact_at(sector, at) {
+                        ignore_loss(error)?;
                         sector.fill(0);
                     }
                 }
@@ -222,10 +261,9 @@ impl Entry<'_> {
     fn add_shard(&mut self, shard: &Path) -> io::Result<()> {
         let root = self.shard.path();
         let names_in = |directory: &Path| -> io::Result<Vec<PathBuf>> {
-            let entries = fs::read_dir(root.join(directory))?;
-            let mut names = entries
-                .map(|it| Ok(directory.join(it?.file_name())))
-                .collect::<io::Result<Vec<_>>>()?;
+            let paths = list(&root.join(directory))?;
+            let file_names = paths.iter().filter_map(|path| path.file_name());
+            let mut names = Vec::from_iter(file_names.map(|name| directory.join(name)));
             names.retain(|it| {
                 let is_temporary = it.extension().is_some_and(|it| it == "new" || it == "next");
                 !is_temporary && name_of(it) != "lock" && !name_of(it).starts_with("spare-")
@@ -233,10 +271,12 @@ impl Entry<'_> {
             names.sort_by_key(|it| (name_of(it).starts_with("log-"), it.clone()));
             Ok(names)
         };
-        let (files, others): (Vec<_>, Vec<_>) =
-            names_in(shard)?.into_iter().partition(|it| root.join(it).is_file());
-        for file in files {
-            self.copy(&root.join(&file), &file)?;
+        let mut others = Vec::new();
+        for name in names_in(shard)? {
+            match evidence::metadata(&root.join(&name))? {
+                Some(found) if found.is_file() => self.copy(&root.join(&name), &name)?,
+                _ => others.push(name),
+            }
         }
         for directory in others {
             let name = name_of(&directory);
@@ -262,7 +302,7 @@ impl Entry<'_> {
     ) -> io::Result<()> {
         let files = files.iter().flat_map(|it| [Name::Shared(*it), Name::Table(*it)]);
         for name in files.map(shared_path) {
-            let from = [source, shared][usize::from(shared.join(&name).exists())];
+            let from = if exists(&shared.join(&name))? { shared } else { source };
             self.link(&from.join(&name), name.as_ref())?;
         }
         let own = shared_path(Name::Segment(segment));
@@ -331,6 +371,15 @@ impl Directory {
         self.set_aside(&segment_label(segment), fill)
     }
 
+    /// Sets a pack aside, unless it is missing. `name` is relative to the shard's directory.
+    pub(super) fn set_aside_pack(&self, name: &str) -> Result<(), DiskError> {
+        let path = self.path.join(name);
+        if exists(&path).map_err(unreadable(&path))? {
+            self.set_aside(name_of(&path), |entry| entry.link(&path, name.as_ref()))?;
+        }
+        Ok(())
+    }
+
     /// Moves a `.lost` file of an earlier release into an entry.
     pub(super) fn set_aside_lost(&self, (group, number): Segment) -> Result<(), DiskError> {
         let names = ["", LINK_SUFFIX].map(|it| {
@@ -350,13 +399,17 @@ impl Directory {
     #[doc(hidden)]
     pub fn returned_segments(&self) -> Result<BTreeSet<Segment>, DiskError> {
         self.keep_returned(&shared_files(&self.path)?)?;
-        let is_changed = |(_, entry): &(Segment, PathBuf)| {
-            let marked_at = entry.metadata().and_then(|it| it.modified()).ok();
-            let mut is_changed = false;
-            walk(entry, &mut |it| is_changed |= it.modified().ok() > marked_at);
-            is_changed
+        let find = || {
+            let mut segments = BTreeSet::new();
+            for (segment, entry) in segment_entries(&self.path)? {
+                let marked_at = evidence::metadata(&entry)?.and_then(|it| it.modified().ok());
+                let mut is_changed = false;
+                walk(&entry, &mut |it| is_changed |= it.modified().ok() > marked_at)?;
+                segments.extend(is_changed.then_some(segment));
+            }
+            Ok(segments)
         };
-        Ok(segment_entries(&self.path).filter(is_changed).map(|it| it.0).collect())
+        find().map_err(unreadable(&self.path.join(SET_ASIDE_DIRECTORY)))
     }
 
     /// Call it before a shared file loses any bytes. An operator may have put it back while the node ran.
@@ -366,24 +419,26 @@ impl Directory {
 
     /// Repeats each entry that lacks one of these shared files or its table, although it may hold the segment's blocks.
     fn keep_returned(&self, files: &BTreeSet<u64>) -> Result<(), DiskError> {
-        let entries = Vec::from_iter(segment_entries(&self.path));
+        let home = self.path.join(SET_ASIDE_DIRECTORY);
+        let entries = segment_entries(&self.path).map_err(unreadable(&home))?;
         if entries.is_empty() {
             return Ok(());
         }
         let owners = Vec::from_iter(files.iter().map(|it| (*it, Owners::of(&self.path, *it))));
         for (segment, entry) in &entries {
-            let next_file = fs::read_to_string(entry.join(NEXT_FILE_NAME)).ok();
-            let next_file = next_file.and_then(|it| it.parse().ok()).unwrap_or(0);
-            let is_new = |name: Name| {
-                let inode = |it: &Path| Some(it.join(shared_path(name)).metadata().ok()?.ino());
-                let mut own_entries = entries.iter().filter(|it| it.0 == *segment);
-                inode(&self.path).is_some_and(|own| own_entries.all(|it| inode(&it.1) != Some(own)))
-            };
-            let is_returned = |(file, owners): &&(u64, Owners)| {
-                (*file < next_file && owners.include(*segment))
-                    && (is_new(Name::Shared(*file)) || is_new(Name::Table(*file)))
-            };
-            let returned = Vec::from_iter(owners.iter().filter(is_returned).map(|it| it.0));
+            let next_file = next_file_of(entry).map_err(unreadable(entry))?;
+            let own_entries = entries.iter().filter(|(of, _)| of == segment);
+            let own_entries = Vec::from_iter(own_entries.map(|(_, path)| path));
+            let is_new =
+                |name| is_in_no_entry(&self.path, name, &own_entries).map_err(unreadable(&home));
+            let mut returned = Vec::new();
+            for (file, owners) in &owners {
+                let may_have_blocks = *file < next_file && owners.include(*segment);
+                if may_have_blocks && (is_new(Name::Shared(*file))? || is_new(Name::Table(*file))?)
+                {
+                    returned.push(*file);
+                }
+            }
             if returned.is_empty() {
                 continue;
             }
@@ -402,3 +457,6 @@ impl Directory {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -47,7 +47,8 @@ impl PlannedRecovery {
             return Err(ConfigError::unusable(dir, "this node has never run, so it holds no data; recover from another node's directory".into()).into());
         }
         let mut catalog = founding.catalog(dir)?;
-        let earlier = catalog.is_detached().then(|| catalog_before_recovery(dir)).flatten();
+        let entries = if catalog.is_detached() { set_aside_nodes(dir)? } else { Vec::new() };
+        let earlier = catalog_before_recovery(dir, &entries);
         let is_repeated = earlier.is_some();
         catalog = earlier.unwrap_or(catalog);
         let (identity, _) = founding.current(&founding.addresses().apply(&catalog));
@@ -130,8 +131,8 @@ impl PlannedRecovery {
 }
 
 /// The catalog that `recover` has set aside, unless the node has started since. Each start changes the pins.
-fn catalog_before_recovery(dir: &Path) -> Option<Catalog> {
+fn catalog_before_recovery(dir: &Path, entries: &[PathBuf]) -> Option<Catalog> {
     let pins = |dir: &Path| std::fs::read(dir.join(PINS_FILE)).ok();
-    let entry = set_aside_nodes(dir).into_iter().rfind(|it| pins(it) == pins(dir))?;
-    Founding::read(&entry).ok()?.catalog(&entry).ok()
+    let entry = entries.iter().rfind(|it| pins(it) == pins(dir))?;
+    Founding::read(entry).ok()?.catalog(entry).ok()
 }

@@ -103,6 +103,17 @@ impl Rebuild {
         }
     }
 
+    /// Like [`take`](Self::take), for the valid blocks at the start of `bytes`.
+    #[doc(hidden)]
+    pub fn take_all(&mut self, bytes: &Bytes) {
+        for block in blocks(bytes).map_while(Result::ok) {
+            if block.header().group == self.header.group {
+                let entry = self.found.entry(block.header().index);
+                entry.or_insert_with(|| bytes.slice_ref(block.bytes()));
+            }
+        }
+    }
+
     /// The next range to fetch; `None` when the segment is complete.
     pub fn missing(&mut self) -> Option<Missing> {
         while self.due.0 >= self.header.first_index {

@@ -168,6 +168,7 @@ pub(crate) struct Disk {
     /// The running process's view of `shared`.
     shared_files: Option<Arc<SharedFiles>>,
     pub(crate) limit: shared::Limit,
+    read_fault: shared::ReadFault,
     /// The number of spans in each file that was shared.
     pub(crate) span_counts: Vec<usize>,
     packs: BTreeMap<u64, File>,
@@ -200,6 +201,7 @@ impl Disk {
             shared: BTreeMap::new(),
             shared_files: None,
             limit: shared::Limit::default(),
+            read_fault: shared::ReadFault::default(),
             span_counts: Vec::new(),
             packs: BTreeMap::new(),
             pack_index: PackIndex::default(),

@@ -65,7 +65,9 @@ fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
         }
     }
     for segment in returned {
-        set_aside_segments(&shard.path, segment).iter().for_each(|it| mark_set_aside(it));
+        // Without the mark, the entry is only read once more.
+        let entries = set_aside_segments(&shard.path, segment).unwrap_or_default();
+        entries.iter().for_each(|it| mark_set_aside(it));
     }
     Ok(())
 }

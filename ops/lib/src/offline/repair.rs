@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::LocalBoxFuture;
@@ -14,6 +15,8 @@ use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::offline::{Rebuild, SegmentEnd, SegmentPieces, What};
 use ringwood_core::log::producers::ProducerTable;
 use ringwood_core::log::segment::{SEGMENT_HEADER_SIZE, SegmentHeader, SegmentState, StatePlace};
+use ringwood_core::pack::Segment;
+use ringwood_core::shared;
 use ringwood_net::config::Identity;
 use ringwood_net::disk;
 use serde::Serialize;
@@ -144,6 +147,7 @@ impl Repairer<'_> {
         let mut rebuild = Rebuild::new(header, end);
         let (group, number) = (log.group, header.segment);
         let entries = disk::set_aside_segments(&self.directory.path, (group, number));
+        let entries = entries.map_err(|error| error.to_string())?;
         let copies = entries.iter().rev().filter_map(|entry| {
             let path = entry.join(segment_file(group, number));
             SegmentParts::load(entry).and_then(|it| it.open(&path, (group, number))).ok()
@@ -153,6 +157,12 @@ impl Repairer<'_> {
                 if let What::Block(block) = &piece.what {
                     rebuild.take(block);
                 }
+            }
+        }
+        for shard in entries.iter().chain([&self.directory.path]) {
+            if rebuild.missing().is_some() {
+                take_listed_blocks(&mut rebuild, shard, (group, number))
+                    .map_err(|error| error.to_string())?;
             }
         }
         while let Some(missing) = rebuild.missing() {
@@ -317,6 +327,24 @@ impl Repairer<'_> {
         });
         damaged_segments.collect()
     }
+}
+
+/// Offers the blocks of each span that a table lists for the segment. Its map may lack some of them, and the rebuild
+/// takes only blocks that its checksums prove.
+fn take_listed_blocks(
+    rebuild: &mut Rebuild,
+    shard: &Path,
+    segment: Segment,
+) -> Result<(), disk::DiskError> {
+    let reader = disk::SharedReader(shard.to_owned());
+    for span in shared::listed_spans(&reader, segment)? {
+        let range = span.range();
+        let mut bytes = Vec::new();
+        let size = (range.end - range.start) as usize;
+        shared::fill(&reader, &[span], (range.start, size), &mut bytes)?;
+        rebuild.take_all(&bytes.into());
+    }
+    Ok(())
 }
 
 /// A segment's end, according to the journal, the next segment or its own footer.

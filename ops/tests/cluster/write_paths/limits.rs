@@ -79,6 +79,27 @@ fn a_scrub_repairs_a_ruined_table_and_names_what_it_cannot_repair() {
 }
 
 #[test]
+fn a_table_that_is_put_back_restores_its_records_although_maps_were_due_meanwhile() {
+    let mut campaign = Campaign::written(tempdir(), None, 1, SHARING);
+    campaign.stop(0);
+    let table = campaign.files(0, ".table").pop().unwrap();
+    let away = campaign.home.path().join("away");
+    fs::rename(&table, &away).unwrap();
+    // Maps are due for the spans that have 64 newer files. Empty files stand in for those.
+    let number: u64 = table.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let newer = (1..80).map(|it| table.with_file_name(format!("{:012}.journal", number + it)));
+    for path in newer {
+        fs::write(path, "").unwrap();
+    }
+    campaign.start(0);
+    eventually("the scrub misses the records", || campaign.scrub().0 == 4);
+    campaign.stop(0);
+    fs::rename(&away, &table).unwrap();
+    campaign.start(0);
+    campaign.check(0);
+}
+
+#[test]
 fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segment() {
     let home = tempdir();
     let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -29,6 +30,27 @@ pub(crate) struct Limit {
     pub(crate) is_full: bool,
     /// The changes until the process ends.
     pub(crate) change_count: Option<u64>,
+}
+
+/// Makes one read of [`SharedFiles`] fail.
+#[derive(Debug, Default)]
+pub(crate) struct ReadFault {
+    /// The reads that succeed before it.
+    read_count: Cell<Option<u64>>,
+    /// The read finds damage where it can, instead of returning an error.
+    is_damage: bool,
+}
+
+impl ReadFault {
+    fn strikes(&self) -> bool {
+        let count = self.read_count.get();
+        self.read_count.set(count.and_then(|it| it.checked_sub(1)));
+        count == Some(0)
+    }
+
+    fn begin_read(&self) -> Result<(), Refused> {
+        if self.strikes() { Err(Refused) } else { Ok(()) }
+    }
 }
 
 impl Disk {
@@ -129,6 +151,7 @@ impl ReadDisk for Disk {
     type Error = Refused;
 
     fn shared_files(&self) -> Result<Vec<u64>, Refused> {
+        self.read_fault.begin_read()?;
         let number = |name: &Name| match *name {
             Name::Shared(number) | Name::Table(number) => Some(number),
             Name::Segment(_) | Name::Map(_) => None,
@@ -137,12 +160,14 @@ impl ReadDisk for Disk {
     }
 
     fn groups(&self) -> Result<Vec<GroupId>, Refused> {
+        self.read_fault.begin_read()?;
         let mut groups = Vec::from_iter(self.segments.keys().map(|key| GroupId(key.0)));
         groups.dedup();
         Ok(groups)
     }
 
     fn maps(&self, group: GroupId) -> Result<Vec<u32>, Refused> {
+        self.read_fault.begin_read()?;
         let number = |name: &Name| match *name {
             Name::Map((of, number)) if of == group => Some(number),
             _ => None,
@@ -151,6 +176,7 @@ impl ReadDisk for Disk {
     }
 
     fn size(&self, name: Name) -> Result<Option<u64>, Refused> {
+        self.read_fault.begin_read()?;
         let size = |file: &File| match name {
             Name::Shared(_) => {
                 let sectors = file.content.0.chunks(SECTOR_SIZE);
@@ -162,6 +188,9 @@ impl ReadDisk for Disk {
     }
 
     fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, Refused> {
+        if self.read_fault.strikes() {
+            return if self.read_fault.is_damage { Ok(Found::Damaged) } else { Err(Refused) };
+        }
         let Some(file) = self.named(name) else {
             return Ok(Found::Missing);
         };
@@ -169,6 +198,12 @@ impl ReadDisk for Disk {
         let size = rest.len().min(target.len());
         target[..size].copy_from_slice(&rest[..size]);
         Ok([Found::Damaged, Found::Whole][usize::from(size == target.len())])
+    }
+
+    fn has_data(&self, segment: Segment, range: Range<u64>) -> Result<bool, Refused> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        ReadDisk::read(self, Name::Segment(segment), range.start, &mut bytes)?;
+        Ok(bytes.iter().any(|byte| *byte != 0))
     }
 }
 

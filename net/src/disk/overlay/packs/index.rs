@@ -1,13 +1,13 @@
 //! Reads pack files, for a node and for the offline tools.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::pack::format::{DATA_AT, is_whole};
+use ringwood_core::pack::format::{self, DATA_AT, is_whole};
 use ringwood_core::pack::{self, Segment};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 
@@ -21,6 +21,8 @@ use crate::ring::{Family, IoError};
 pub struct PackIndex {
     pub(super) path: PathBuf,
     pub(super) pieces: pack::PackIndex,
+    /// The packs whose header or data could not be read. Nothing shows that they are not needed.
+    pub(super) unreadable: BTreeSet<u64>,
 }
 
 impl PackIndex {
@@ -46,6 +48,9 @@ impl PackIndex {
         for (number, size) in packs {
             let mut headers = vec![0; DATA_AT];
             read_pack(&index.path, number, 0, &mut headers)?;
+            if format::decode(&headers).is_none() {
+                index.unreadable.insert(number);
+            }
             index.pieces.add_found(number, size, &headers);
         }
         Ok(index)
@@ -84,7 +89,8 @@ impl Packed {
     /// # Errors
     /// If a pack that may be intact cannot be read.
     pub fn fill(&self, position: u64, size: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-        let read = |number, at, target: &mut [u8]| read_pack(&self.path, number, at, target);
+        let read =
+            |number, at, target: &mut [u8]| read_pack(&self.path, number, at, target).map(drop);
         self.pieces.fill(position, size, bytes, read)
     }
 }
@@ -107,7 +113,7 @@ pub(super) fn open_pack(directory: &Path, number: u64) -> io::Result<Option<File
 pub(super) fn is_pack_whole(directory: &Path, number: u64) -> io::Result<bool> {
     let mut start = vec![0; DATA_AT];
     let _ = open_uncached(&directory.join(pack_name(number)));
-    read_pack(directory, number, 0, &mut start).map(|()| is_whole(&start))
+    read_pack(directory, number, 0, &mut start).map(|_| is_whole(&start))
 }
 
 /// Passes on only the errors after which the data may be intact.
@@ -118,21 +124,27 @@ pub(in crate::disk) fn ignore_loss(error: io::Error) -> io::Result<()> {
     }
 }
 
-/// Reads into zeroed memory. Missing and unreadable bytes stay zero.
+/// Reads into zeroed memory. Missing and unreadable bytes stay zero. Returns whether there are none.
 pub(super) fn read_pack(
     directory: &Path,
     number: u64,
     at: u64,
     target: &mut [u8],
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let Some(file) = open_pack(directory, number)? else {
-        return Ok(());
+        return Ok(false);
     };
     if file.read_exact_at(target, at).is_ok() {
-        return Ok(());
+        return Ok(true);
     }
-    let mut sectors = target.chunks_mut(SECTOR_SIZE).zip((at..).step_by(SECTOR_SIZE));
-    sectors.try_for_each(|(sector, at)| file.read_exact_at(sector, at).or_else(ignore_loss))
+    let mut is_whole = true;
+    for (sector, at) in target.chunks_mut(SECTOR_SIZE).zip((at..).step_by(SECTOR_SIZE)) {
+        if let Err(error) = file.read_exact_at(sector, at) {
+            ignore_loss(error)?;
+            is_whole = false;
+        }
+    }
+    Ok(is_whole)
 }
 
 pub(in crate::disk) fn io_error(error: &io::Error) -> IoError {

@@ -191,10 +191,12 @@ impl Packs {
             let step = batch.next_step(&lock(&self.index).pieces);
             match step {
                 None => return Ok(()),
-                Some(Step::Merge(merges)) => match merge(directory, &merges, &mut memory.merged) {
-                    Err(error) if is_fatal(&error) => return Err(error),
-                    _ => {}
-                },
+                Some(Step::Merge(merges)) => {
+                    match self.merge(directory, &merges, &mut memory.merged) {
+                        Err(error) if is_fatal(&error) => return Err(error),
+                        _ => {}
+                    }
+                }
                 Some(Step::Write(pack)) => self.write(directory, &pack, memory)?,
                 Some(Step::Delete(number)) => self.delete(directory, number, &mut memory.spares)?,
             }
@@ -240,47 +242,57 @@ impl Packs {
         spares: &mut Spares,
     ) -> Result<(), DiskError> {
         let packs = directory.child(PACKS_DIRECTORY)?;
+        if lock(&self.index).unreadable.contains(&number) {
+            directory.set_aside_pack(&pack_path(number))?;
+            lock(&self.index).unreadable.remove(&number);
+        }
         let pack_count = lock(&self.index).pieces.pack_count();
         spares.put(&packs, &pack_name(number), pack_count - 1)?;
         sync_directory(&packs.fd, &packs.path)?;
         lock(&self.index).pieces.remove(number);
         Ok(())
     }
-}
 
-fn merge(
-    directory: &Directory,
-    merges: &[Merge],
-    memory: &mut Option<AlignedBuffer>,
-) -> Result<(), DiskError> {
-    let (path, mut batch) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
-    for merge in merges {
-        let Some(file) = open_for_merge(directory, merge.segment, merge.may_create())? else {
-            continue;
-        };
-        let runs = merge.runs(|number, at, target| read_pack(&path, number, at, target));
-        for (position, bytes) in runs.map_err(read_error(directory))? {
-            memory.take_if(|it| it.size() < bytes.len());
-            let buffer = memory.get_or_insert_with(|| AlignedBuffer::zeroed(bytes.len()));
-            let buffer = &mut buffer.as_mut_slice()[..bytes.len()];
-            buffer.copy_from_slice(&bytes);
-            let (group, number) = merge.segment;
-            write_all(&file, buffer, position, &directory.segment_path(group, number))?;
-            // The batch only syncs the file.
-            batch.push(SegmentWrite {
-                write: SegmentWriteId(0),
-                group,
-                number,
-                position,
-                buffer: Bytes::new(),
-                file: Some(file.clone()),
+    fn merge(
+        &self,
+        directory: &Directory,
+        merges: &[Merge],
+        memory: &mut Option<AlignedBuffer>,
+    ) -> Result<(), DiskError> {
+        let (path, mut batch) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
+        for merge in merges {
+            let Some(file) = open_for_merge(directory, merge.segment, merge.may_create())? else {
+                continue;
+            };
+            let runs = merge.runs(|number, at, target| {
+                if !read_pack(&path, number, at, target)? {
+                    lock(&self.index).unreadable.insert(number);
+                }
+                Ok(())
             });
+            for (position, bytes) in runs.map_err(read_error(directory))? {
+                memory.take_if(|it| it.size() < bytes.len());
+                let buffer = memory.get_or_insert_with(|| AlignedBuffer::zeroed(bytes.len()));
+                let buffer = &mut buffer.as_mut_slice()[..bytes.len()];
+                buffer.copy_from_slice(&bytes);
+                let (group, number) = merge.segment;
+                write_all(&file, buffer, position, &directory.segment_path(group, number))?;
+                // The batch only syncs the file.
+                batch.push(SegmentWrite {
+                    write: SegmentWriteId(0),
+                    group,
+                    number,
+                    position,
+                    buffer: Bytes::new(),
+                    file: Some(file.clone()),
+                });
+            }
         }
+        let stored = directory.store_together(batch);
+        stored.synced?;
+        let mut writes = stored.writes.into_iter();
+        writes.try_for_each(|write| write.result.map(drop))
     }
-    let stored = directory.store_together(batch);
-    stored.synced?;
-    let mut writes = stored.writes.into_iter();
-    writes.try_for_each(|write| write.result.map(drop))
 }
 
 /// `None` if the segment is deleted. The file is not locked, since the event loop may have it open.

@@ -295,3 +295,27 @@ fn one_corrupt_header_loses_nothing_and_a_lost_pack_only_its_own_writes() {
     model.packs.unpack(&model.directory, (log(0), 0)).unwrap();
     model.check(usize::MAX);
 }
+
+#[test]
+fn only_a_pack_that_cannot_be_read_is_set_aside() {
+    // No header is left, the data is cut off, or the pack is whole.
+    for size in [Some(8), Some(DATA_AT as u64), None] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut model = Model::new(dir.path(), 2);
+        model.append(0..2, 2);
+        let pack = model.pack_paths().remove(0);
+        if let Some(size) = size {
+            std::fs::File::options().write(true).open(&pack).unwrap().set_len(size).unwrap();
+        }
+        model.restart();
+        for _ in 0..2 {
+            let writes = (0..2).map(|group| (group, model.end(group), vec![3; 32 * SECTOR]));
+            model.store(writes.collect::<Vec<_>>().into_iter());
+        }
+        assert!(!pack.exists());
+        let entries = crate::disk::evidence::list(&dir.path().join("set-aside")).unwrap();
+        let name = pack.strip_prefix(dir.path()).unwrap();
+        let kept = entries.first().map(|entry| entry.join(name).metadata().unwrap().len());
+        assert_eq!(kept, size);
+    }
+}

@@ -11,7 +11,8 @@ use ringwood_core::id::GroupId;
 use ringwood_core::limits::{JOURNAL_FILE_SIZE, SECTOR_SIZE};
 use ringwood_core::pack::Segment;
 use ringwood_core::shared::{Found, Name, ReadDisk, SharedFiles, TABLE_COUNT, WriteDisk};
-use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, SeekFrom};
+use rustix::io::Errno;
 
 use super::packs::{ignore_loss, io_error};
 use crate::disk::check::open_uncached;
@@ -122,6 +123,17 @@ impl ReadDisk for SharedReader {
         Ok(found)
     }
 
+    fn has_data(&self, segment: Segment, range: Range<u64>) -> Result<bool, DiskError> {
+        let path = self.0.join(shared_path(Name::Segment(segment)));
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = rustix::fs::open(&path, flags, Mode::empty());
+        match file.and_then(|file| rustix::fs::seek(file, SeekFrom::Data(range.start))) {
+            Ok(position) => Ok(position < range.end),
+            Err(Errno::NXIO) => Ok(false),
+            Err(errno) => Err(DiskError::io("reading", &path)(errno)),
+        }
+    }
+
     fn uncache(&self, name: Name) {
         let _ = open_uncached(&self.0.join(shared_path(name)));
     }
@@ -184,6 +196,10 @@ impl ReadDisk for SharedWriter<'_> {
 
     fn read(&self, name: Name, position: u64, target: &mut [u8]) -> Result<Found, DiskError> {
         self.reader.read(name, position, target)
+    }
+
+    fn has_data(&self, segment: Segment, range: Range<u64>) -> Result<bool, DiskError> {
+        self.reader.has_data(segment, range)
     }
 
     fn uncache(&self, name: Name) {

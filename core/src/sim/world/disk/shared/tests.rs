@@ -22,6 +22,9 @@ struct Model {
     now: Nanos,
     next_file: u64,
     segments: BTreeMap<Segment, Vec<u8>>,
+    loses_checkpoints: bool,
+    /// A table or a map is lost, so a file may be declined.
+    has_lost_list: bool,
 }
 
 impl Model {
@@ -33,6 +36,8 @@ impl Model {
             now: Nanos(0),
             next_file: 0,
             segments: BTreeMap::new(),
+            loses_checkpoints: true,
+            has_lost_list: false,
         };
         model.restart();
         for group in GROUPS {
@@ -95,8 +100,11 @@ impl Model {
         };
         let spans = Vec::from_iter(GROUPS.into_iter().zip(maps).map(span));
         self.next_file += 1 + self.rng.below(2);
-        assert!(self.disk.shared_files().add(&mut self.disk, 0, &spans)?);
-        let is_cut = self.rng.one_in(4);
+        if !self.disk.shared_files().add(&mut self.disk, 0, &spans)? {
+            assert!(self.has_lost_list, "the file is declined");
+            return Ok(());
+        }
+        let is_cut = self.loses_checkpoints && self.rng.one_in(4);
         for (span, blocks) in spans.iter().zip(blocks) {
             if !is_cut || self.rng.one_in(2) {
                 let known = self.segments.get_mut(&span.segment).unwrap();
@@ -374,4 +382,146 @@ fn a_file_is_kept_until_its_lost_table_is_back() {
     model.disk.shared.extend(tables);
     model.restart();
     model.check();
+}
+
+/// Six files whose checkpoints are all durable. The maps lack the spans of the newest.
+fn checkpointed() -> Model {
+    let mut model = Model::new(1);
+    model.loses_checkpoints = false;
+    (0..6).for_each(|_| model.share().unwrap());
+    model
+}
+
+fn newest_file(model: &Model) -> u64 {
+    ReadDisk::shared_files(&model.disk).unwrap().into_iter().max().unwrap()
+}
+
+/// Takes a list away, and returns it.
+fn lose(model: &mut Model, name: Name) -> File {
+    model.has_lost_list = true;
+    model.disk.shared.remove(&name).unwrap()
+}
+
+/// Does the work that writes maps.
+fn work(model: &mut Model) {
+    for _ in 0..4 {
+        model.share().unwrap();
+        model.settle(0);
+    }
+}
+
+#[test]
+fn a_list_that_is_put_back_after_further_work_restores_its_spans() {
+    for is_table in [true, false] {
+        for restarts_first in [true, false] {
+            let mut model = checkpointed();
+            let name =
+                if is_table { Name::Table(newest_file(&model)) } else { Name::Map((GROUPS[0], 0)) };
+            let intact = lose(&mut model, name);
+            if restarts_first {
+                model.restart();
+            }
+            work(&mut model);
+            model.disk.shared.insert(name, intact);
+            model.restart();
+            delete_first_segment(&mut model, GROUPS[1]);
+            delete_first_segment(&mut model, GROUPS[2]);
+            model.settle(0);
+            model.check();
+        }
+    }
+}
+
+#[test]
+fn a_table_that_is_put_back_while_the_node_runs_is_used_after_a_check() {
+    let mut model = checkpointed();
+    let name = Name::Table(newest_file(&model));
+    let intact = lose(&mut model, name);
+    model.restart();
+    work(&mut model);
+    model.disk.shared.insert(name, intact);
+    assert_eq!(model.repair(false), []);
+    model.has_lost_list = false;
+    work(&mut model);
+    model.check();
+}
+
+#[test]
+fn a_span_is_cancelled_without_a_map_while_a_list_is_lost() {
+    for is_table in [true, false] {
+        let mut model = checkpointed();
+        let (file, covered) = (newest_file(&model), model.segments.clone());
+        // A crash loses the checkpoints of one more file.
+        model.share().unwrap();
+        model.segments = covered;
+        let name = if is_table { Name::Table(file) } else { Name::Map((GROUPS[0], 0)) };
+        let intact = lose(&mut model, name);
+        model.restart();
+        for group in GROUPS {
+            model.append((group, 0)).unwrap();
+        }
+        model.disk.shared.insert(name, intact);
+        model.restart();
+        model.check();
+    }
+}
+
+#[test]
+fn sharing_resumes_once_a_lost_list_is_rebuilt_or_not_needed() {
+    for is_table in [true, false] {
+        let mut model = checkpointed();
+        let name =
+            if is_table { Name::Table(newest_file(&model)) } else { Name::Map((GROUPS[0], 0)) };
+        lose(&mut model, name);
+        model.restart();
+        work(&mut model);
+        for group in GROUPS {
+            model.rebuild((group, 0)).unwrap();
+        }
+        model.repair(false);
+        assert_eq!(model.repair(true), []);
+        model.has_lost_list = false;
+        work(&mut model);
+        model.check();
+    }
+}
+
+#[test]
+fn a_file_that_was_away_with_its_table_is_kept_when_it_returns() {
+    let mut model = checkpointed();
+    let file = newest_file(&model);
+    let away = [Name::Shared(file), Name::Table(file)].map(|name| (name, lose(&mut model, name)));
+    model.restart();
+    work(&mut model);
+    let content = away[0].1.content.0.clone();
+    model.disk.shared.extend(away);
+    model.restart();
+    model.settle(0);
+    assert!(model.disk.shared[&Name::Shared(file)].content.0 == content);
+}
+
+#[test]
+fn no_failed_read_makes_the_background_work_lose_a_block() {
+    for (seed, is_damage) in [(2, true), (3, true), (4, true), (2, false)] {
+        for read_count in 0.. {
+            let mut model = Model::new(seed);
+            for _ in 0..5 {
+                model.share().unwrap_or_else(|_| model.restart());
+            }
+            model.rebuild((GROUPS[1], 0)).unwrap();
+            delete_first_segment(&mut model, GROUPS[0]);
+            model.restart();
+            model.disk.read_fault = ReadFault { read_count: Some(read_count).into(), is_damage };
+            for _ in 0..40 {
+                let _ = model.maintain(0);
+            }
+            let has_struck = model.disk.read_fault.read_count.take().is_none();
+            model.restart();
+            assert!(model.is_readable(), "seed {seed}, read {read_count}");
+            if !has_struck {
+                assert!(read_count > 20);
+                break;
+            }
+        }
+    }
 }
