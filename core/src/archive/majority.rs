@@ -109,6 +109,16 @@ impl Comparison {
         self.margin += agrees.map_or(0, |it| if it { 1 } else { -1 });
     }
 
+    /// The answers are slow. A caller that `needs_agreement` would only ask again, so it goes on waiting unless it has
+    /// that. The host's requests end by themselves.
+    #[doc(hidden)]
+    pub fn on_silence(&mut self, needs_agreement: bool) {
+        assert!(self.is_open(), "no answer is awaited");
+        if !needs_agreement || self.likeness() == Likeness::Same {
+            self.unanswered_count = 0;
+        }
+    }
+
     #[must_use]
     pub fn likeness(&self) -> Likeness {
         match (self.is_witnessed, self.margin) {

@@ -342,3 +342,22 @@ fn a_store_differs_if_most_answers_say_so() {
         assert_eq!(comparison.likeness(), expected, "{answers:?}");
     }
 }
+
+#[test]
+fn silence_ends_a_comparison_unless_the_caller_still_needs_agreement() {
+    // The answers so far, whether the caller needs agreement, and whether it goes on waiting.
+    let cases: [(&[Option<bool>], bool, bool); 6] = [
+        (&[], true, true),
+        (&[None], true, true),
+        (&[Some(false)], true, true),
+        (&[Some(true)], true, false),
+        (&[], false, false),
+        (&[Some(false)], false, false),
+    ];
+    for (answers, needs_agreement, waits) in cases {
+        let (mut comparison, _) = Comparison::new(NodeId(0), (0..5).map(NodeId));
+        answers.iter().for_each(|answer| comparison.on_answer(*answer));
+        comparison.on_silence(needs_agreement);
+        assert_eq!(comparison.is_open(), waits, "{answers:?}, {needs_agreement}");
+    }
+}

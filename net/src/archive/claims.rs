@@ -102,7 +102,9 @@ impl Service {
             }
             let difference = lock(&self.setup.standing).difference.clone();
             let error = match difference {
-                Some((path, size)) => self.find_and_compare(&path, size).await.err(),
+                Some((path, size)) => {
+                    self.find_and_compare(&path, size, Some(Subject::Difference)).await.err()
+                }
                 None => None,
             };
             self.note(Subject::Difference, error);
@@ -147,7 +149,7 @@ impl Service {
             ));
         }
         // To follow a claim that only a copy of the store has would make the real store look outdated.
-        self.find_and_compare(&folder.claim(seen), 1).await?;
+        self.find_and_compare(&folder.claim(seen), 1, None).await?;
         if takes_over && folder.has(folder.dispute()).await? {
             folder.store.delete(vec![folder.dispute()]).await?;
         }

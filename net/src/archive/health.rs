@@ -88,6 +88,13 @@ impl Service {
         }
     }
 
+    /// A request that has failed is being repeated, and takes long. Its alarm stays meanwhile.
+    pub(super) fn prolong_failure(&self, subject: Subject) {
+        if let Some((_, last, _)) = self.health.borrow_mut().failures.get_mut(&subject) {
+            *last = Instant::now();
+        }
+    }
+
     /// Drops the failed sweeps of logs that this node no longer sweeps.
     pub(super) fn forget_sweeps(&self, is_gone: impl Fn(GroupId) -> bool) {
         let failures = &mut self.health.borrow_mut().failures;

@@ -131,7 +131,7 @@ impl Service {
             folder.claims().await?;
         }
         if bytes.is_empty() {
-            self.compare(&folder, &folder.object(group, &name), first + 1, false).await?;
+            self.compare(&folder, &folder.object(group, &name), first + 1, false, None).await?;
         }
         Ok(bytes)
     }

@@ -13,10 +13,11 @@ use ringwood_core::topology::Claim;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
+use super::health::Subject;
 use super::{Folder, Search, Service};
 use crate::threading::lock;
 
-/// After this time without an answer, a confirmation asks further nodes, and a comparison ends.
+/// After this time without an answer, a confirmation asks further nodes, and a comparison may end.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 impl Service {
@@ -89,7 +90,8 @@ impl Service {
             return folder.claims().await.map(|_| false);
         }
         let mut search = Confirmation::new(tier, link, self.setup.me, &self.unhelpful.borrow());
-        if search.needs_witness() && !self.compare(folder, path, size, true).await? {
+        let upload = Some(Subject::Upload(tier.group));
+        if search.needs_witness() && !self.compare(folder, path, size, true, upload).await? {
             return Err(format!("no other node finds {}/{path}", folder.location));
         }
         let mut answers = FuturesUnordered::new();
@@ -106,7 +108,7 @@ impl Service {
                 }
                 Ok(Some(_)) | Err(_) => search.on_doubt(),
                 Ok(None) => {
-                    self.compare(folder, path, size, true).await?;
+                    self.compare(folder, path, size, true, None).await?;
                     return Err(format!(
                         "no majority of the replicas of log {} finds {}/{path}, so its records stay on the disks",
                         tier.log.name, folder.location
@@ -117,29 +119,44 @@ impl Service {
         Ok(true)
     }
 
-    pub(super) async fn find_and_compare(&self, path: &str, size: u64) -> Result<(), String> {
+    pub(super) async fn find_and_compare(
+        &self,
+        path: &str,
+        size: u64,
+        waiting: Option<Subject>,
+    ) -> Result<(), String> {
         let folder = self.folder().await?;
         let own = folder.has_whole(path, size).await?;
-        self.compare(&folder, path, size, own).await.map(drop)
+        self.compare(&folder, path, size, own, waiting).await.map(drop)
     }
 
     /// Fails if most nodes that answer disagree with this node about an object. That becomes its
     /// [`difference`](super::Standing::difference), which only an answer ends. Returns false if all others are silent.
+    ///
+    /// `waiting` is the work that cannot go on without agreement. The other nodes then get all the time that their
+    /// store may take.
     pub(super) async fn compare(
         &self,
         folder: &Folder,
         path: &str,
         size: u64,
         own: bool,
+        waiting: Option<Subject>,
     ) -> Result<bool, String> {
         let (mut comparison, nodes) =
             Comparison::new(self.setup.me, self.topology().nodes.keys().copied());
         let ask = |node| self.agrees(node, folder, path, size, own);
         let mut answers = FuturesUnordered::from_iter(nodes.into_iter().map(ask));
-        while comparison.is_open()
-            && let Ok(Some(answer)) = self.setup.links.wait(SILENCE_MAX, answers.next()).await
-        {
-            comparison.on_answer(answer);
+        while comparison.is_open() {
+            match self.setup.links.wait(SILENCE_MAX, answers.next()).await {
+                Ok(answer) => comparison.on_answer(answer.expect("an answer is awaited")),
+                Err(_) => {
+                    comparison.on_silence(waiting.is_some());
+                    if let Some(subject) = waiting {
+                        self.prolong_failure(subject);
+                    }
+                }
+            }
         }
         let difference = &mut lock(&self.setup.standing).difference;
         match comparison.likeness() {

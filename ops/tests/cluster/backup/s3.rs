@@ -237,6 +237,27 @@ fn a_log_is_archived_although_listings_take_seconds() {
 }
 
 #[test]
+fn a_log_with_one_replica_is_archived_although_its_witness_reads_slowly() {
+    let mock = Mock::start(|request, _| {
+        let reads_object = request.method == "GET" && !request.path.contains("prefix=");
+        (reads_object && request.path.contains("/logs/"))
+            .then_some(Fault::Delay(Duration::from_millis(2500)))
+    });
+    let mut fleet = Fleet::init(2, "--logs b --shards 1");
+    for name in ["n1", "n2"] {
+        skip_journal_fill(&fleet.dir(name));
+        let mut serve = mock.configure(fleet.command(&format!("serve {name} --spin never")));
+        serve.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "s")]);
+        fleet.running.insert(name.into(), start(&mut serve));
+    }
+    fleet.await_health();
+    fleet.set_archive("s3://b");
+    fleet.run("log create a --replicas 1 --tier --local-retain-for 0s");
+    fleet.feed("append a", "a\n");
+    fleet.await_eviction("a");
+}
+
+#[test]
 fn a_restore_from_an_archive_takes_no_failed_request_for_damage() {
     let mut count = 0;
     let mock = Mock::start(move |request, _| {
