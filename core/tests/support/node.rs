@@ -82,6 +82,8 @@ pub(crate) struct Node {
     pub(crate) notices: Vec<String>,
     /// Fetches that wait for the archive.
     pub(crate) cold_reads: VecDeque<ColdRead>,
+    /// The shard awaits `Event::FilesChecked`.
+    pub(crate) is_checking_files: bool,
     /// The last file to share. In `pending`, an empty segment write with its id stands for it.
     pub(crate) share: Option<Share>,
     /// Reports for the catalog.
@@ -143,6 +145,7 @@ impl Node {
             closed: Vec::new(),
             notices: Vec::new(),
             cold_reads: VecDeque::new(),
+            is_checking_files: false,
             share: None,
             reports: Vec::new(),
             clocks: None,
@@ -306,8 +309,8 @@ impl Node {
                 Request::Clocks(clocks) => self.clocks = Some(*clocks),
                 // Tests read the roles from the replicas.
                 Request::Leadership(..) | Request::SetAside => {}
+                Request::CheckFiles(_) => self.is_checking_files = true,
                 Request::Imported(_)
-                | Request::CheckFiles(_)
                 | Request::Redial(..)
                 | Request::Refused(..)
                 | Request::Exclude(_) => panic!("no test causes {request:?}"),

@@ -77,7 +77,7 @@ fn check(
     let spans = found.lost_spans.into_iter();
     let named = spans.map(|it| (shared_path(Name::Shared(it.file)), it));
     let lost_spans = named.map(|(name, span)| (span, name)).collect();
-    Some(FileReport { damaged, lost_spans })
+    Some(FileReport { damaged, lost_spans, detached_segments: Vec::new() })
 }
 
 /// The files that would stop a start, each with the position of its damage.

@@ -1,5 +1,7 @@
 //! One shard's open files, and the worker threads that create, rebuild and delete segments.
 
+mod detached;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -119,6 +121,8 @@ struct Segment {
     /// `use_count` at the last use.
     used: u64,
     is_linked: bool,
+    /// The file was deleted or replaced, so closing it before its rebuild would lose its blocks.
+    is_detached: bool,
 }
 
 /// Why a shard's files could not be opened.
@@ -471,8 +475,12 @@ impl Files {
     fn cache(&mut self, group: GroupId, number: u32, file: &File) {
         // Exceed the limit if all files are in use. In-flight operations are bounded separately.
         while self.descriptor_count() >= self.open_max && self.close_oldest() {}
-        let segment =
-            Segment { file: file.clone(), used: self.use_count, is_linked: file.link().is_some() };
+        let segment = Segment {
+            file: file.clone(),
+            used: self.use_count,
+            is_linked: file.link().is_some(),
+            is_detached: false,
+        };
         self.segments.insert((group, number), segment);
     }
 
@@ -485,7 +493,8 @@ impl Files {
     /// lock, so reopening a busy file would block on this process's own lock.
     pub(crate) fn close_oldest(&mut self) -> bool {
         let segments = self.segments.iter();
-        let idle = segments.filter(|(_, segment)| !segment.file.is_shared());
+        let idle =
+            segments.filter(|(_, segment)| !segment.file.is_shared() && !segment.is_detached);
         let oldest = idle.min_by_key(|(_, segment)| segment.used);
         let oldest = oldest.map(|(key, _)| *key);
         oldest.is_some_and(|key| self.segments.remove(&key).is_some())

@@ -141,6 +141,11 @@ impl Sharer {
         None
     }
 
+    /// Whether the slot's name may already belong to its next file.
+    pub(super) fn is_replacing(&self, slot: u32) -> bool {
+        self.held.first().is_some_and(|store| store.slot == slot)
+    }
+
     /// The held journal writes, once their file is there. They must be admitted again.
     pub(crate) fn release(&mut self, now: Nanos) -> Vec<Store> {
         let is_ready = |store: &Store| !self.is_linked[store.slot as usize];

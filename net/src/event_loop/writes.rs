@@ -171,7 +171,7 @@ impl EventLoop {
             self.tell(now, Event::SharedUsage(usage));
             warning.into_iter().for_each(|it| self.notices.report(it));
         }
-        if let Some(report) = self.files.checker.take() {
+        if let Some(report) = self.files.take_checked() {
             self.tell(now, Event::FilesChecked(report));
         }
     }

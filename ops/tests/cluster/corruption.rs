@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use ringwood_core::limits::SEGMENT_WRITE_SIZE;
-use ringwood_testing::{Dev, eventually, setting, tempdir};
+use ringwood_testing::{Dev, Fleet, eventually, setting, tempdir};
 use rustix::process::Signal;
 
 use crate::offline::{await_checkpoint, document, dump, flip, number};
@@ -129,5 +129,42 @@ fn a_flipped_byte_in_every_file_changes_nothing_that_is_read() {
     assert_eq!(fs::metadata(&segment).unwrap().len(), size);
     for number in 1..=3 {
         document(&["verify"], &node(number), 0);
+    }
+}
+
+/// Puts a copy in a file's place, as an editor or a restore does.
+fn replace_with_copy(path: &Path) {
+    let copy = path.with_extension("copy");
+    fs::copy(path, &copy).unwrap();
+    fs::rename(copy, path).unwrap();
+}
+
+#[test]
+fn a_scrub_notices_open_files_that_were_deleted_or_replaced() {
+    let mut fleet = Fleet::start(1, "--shards 1 --logs a,b,c");
+    for log in ["a", "b", "c"] {
+        fleet.run(&format!("append {log} --count 6000 --size 500"));
+    }
+    let dir = fleet.dir("n1");
+    let segment = |group: u32| dir.join(format!("log-{group}/segment-00000000"));
+    eventually("the segments have blocks", || {
+        (1..=3).all(|group| segment(group).metadata().is_ok_and(|it| it.len() > 1 << 20))
+    });
+    // This opens all segments.
+    fleet.run("scrub --wait");
+    fs::remove_file(segment(1)).unwrap();
+    replace_with_copy(&segment(2));
+    eventually("the scrub is clean", || fleet.succeeds("scrub --wait"));
+    assert_eq!(number(&fleet.json("scrub --wait")["nodes"][0]["damage_found"]), 2);
+    fleet.kill("n1");
+    document(&["verify"], &dir, 0);
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!(fleet.run("read a -o json").lines().count(), 6000);
+
+    for name in ["journal-0", "pins"] {
+        replace_with_copy(&dir.join(name));
+        assert_eq!(fleet.output("scrub --wait").status.code(), Some(4));
+        fleet.await_alarm(&format!("{name} is damaged"));
     }
 }

@@ -39,6 +39,8 @@ pub struct FileReport {
     pub damaged: Vec<(String, bool)>,
     /// The spans that are lost, each with the name of its missing file.
     pub lost_spans: Vec<(Span, String)>,
+    /// The segments that the host has open although their files were deleted or replaced, each with that file's name.
+    pub detached_segments: Vec<(Segment, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -124,11 +126,17 @@ impl Repair<'_> {
         let (files, now) = (&mut self.repair.files, self.cx.now);
         let (occasion, _) = files.check.take().expect("a check was asked for");
         self.cx.deadline = now;
-        let Some(report) = report else {
+        let Some(mut report) = report else {
             files.check = Some((occasion, Some(now.after(RETRY_DELAY))));
             return;
         };
         files.check = files.next.take().map(|it| (it, Some(now)));
+        for (segment, name) in report.detached_segments {
+            if !self.rebuild_detached(segment, &name) {
+                report.damaged.push((name, false));
+            }
+        }
+        let files = &mut self.repair.files;
         let (mut known, mut has_news) = (std::mem::take(&mut files.damaged), false);
         for (name, is_repaired) in report.damaged {
             let is_new = !known.remove(&name);
@@ -161,6 +169,21 @@ impl Repair<'_> {
         } else if has_news {
             self.hasten_scrub();
         }
+    }
+
+    /// The open file may be the only copy, and a rebuild gives its blocks a name again. Returns false if no rebuild can
+    /// be queued now.
+    fn rebuild_detached(&mut self, (group, number): Segment, name: &str) -> bool {
+        let Some(slot) = self.replicas.groups.find(group) else {
+            // The replica is deleted.
+            return true;
+        };
+        if self.repair.rebuilds.is_known(slot, number) {
+            return true;
+        }
+        self.cx.notice(format!("{name} was deleted or replaced while this node had it open"));
+        self.on_corrupt_segment(slot, number, 0);
+        self.repair.rebuilds.is_known(slot, number)
     }
 
     /// The scrub has read all blocks.

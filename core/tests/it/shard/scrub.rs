@@ -1,7 +1,9 @@
 //! A scrub finds and repairs damage in data that no client reads.
 
 use ringwood_core::frame::code::BlockOutcome;
+use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
+use ringwood_core::shard::{Event, FileReport};
 use ringwood_core::topology::Level;
 
 use super::journal_fixture::corrupt;
@@ -92,5 +94,24 @@ fn damage_that_a_reader_finds_starts_a_scrub_where_logs_share_files() {
         read_on(&mut bench, 0, 1);
         bench.turns(3_000);
         assert_eq!(bench.damage().0, count, "{level:?}");
+    }
+}
+
+#[test]
+fn an_open_segment_without_a_name_is_rebuilt_from_itself_or_stays_damaged() {
+    // The segment, and the damage that is found and repaired. No checkpoint covers the second, and the third belongs to
+    // no replica.
+    for (group, number, damage) in [(LOG, 0, (1, 1)), (LOG, 9, (1, 0)), (99, 0, (0, 0))] {
+        let (mut bench, count) = cold();
+        bench.tell(Event::OffersFileChecks);
+        bench.turns(2);
+        assert!(bench.is_checking_files);
+        let detached_segments = vec![((GroupId(group), number), "name".to_owned())];
+        let report = FileReport { detached_segments, ..FileReport::default() };
+        bench.tell(Event::FilesChecked(Some(report)));
+        bench.turns(3_000);
+        assert_eq!(bench.damage(), damage, "segment {number} of {group}");
+        assert!(bench.peers.block_requests.is_empty());
+        assert_eq!(read_on(&mut bench, 0, count), count);
     }
 }

@@ -137,3 +137,29 @@ fn a_segment_that_is_replaced_is_opened_once() {
     }
     drop(old);
 }
+
+#[test]
+fn only_deleted_and_replaced_segments_are_detached_and_those_stay_open() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let access = Access::BufferedForDevelopmentOnly;
+    let directory = Arc::new(Directory::open(dir.path(), access).expect("it is there"));
+    let mut ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
+    let mut files = files(&directory, &ring);
+    let group = GroupId(1);
+    for number in 0..3 {
+        drop(made(&mut files, &mut ring, group, number));
+    }
+    let path = |number| directory.segment_path(group, number);
+    std::fs::remove_file(path(0)).unwrap();
+    std::fs::copy(path(1), path(9)).unwrap();
+    std::fs::rename(path(9), path(1)).unwrap();
+    // A second name, as a backup makes, changes nothing.
+    std::fs::hard_link(path(2), path(8)).unwrap();
+    let mut report = ringwood_core::shard::FileReport::default();
+    files.add_detached(&mut report);
+    let detached = Vec::from_iter(report.detached_segments.iter().map(|(segment, _)| *segment));
+    assert_eq!(detached, [(group, 0), (group, 1)]);
+    assert_eq!(report.damaged, []);
+    while files.close_oldest() {}
+    assert_eq!(Vec::from_iter(files.segments.keys().copied()), detached);
+}

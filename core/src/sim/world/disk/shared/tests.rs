@@ -487,6 +487,22 @@ fn sharing_resumes_once_a_lost_list_is_rebuilt_or_not_needed() {
 }
 
 #[test]
+fn a_check_notices_a_map_that_an_older_one_has_replaced() {
+    let mut model = checkpointed();
+    let name = Name::Map((GROUPS[0], 0));
+    let older = model.disk.shared[&name].content.clone();
+    work(&mut model);
+    // Memory has the spans, so reads succeed.
+    model.check();
+    model.disk.insert(name, older);
+    let found = model.disk.shared_files().check(&model.disk, &model.covered()).unwrap();
+    assert_eq!(Vec::from_iter(found.lists), [(name, false)]);
+    assert_eq!(model.repair(false), []);
+    model.restart();
+    model.check();
+}
+
+#[test]
 fn a_file_that_was_away_with_its_table_is_kept_when_it_returns() {
     let mut model = checkpointed();
     let file = newest_file(&model);
