@@ -93,10 +93,18 @@ pub(crate) fn exclude(dir: &Path, reason: &str) -> io::Result<()> {
 }
 
 /// Keeps the node's state before a recovery changes it. No shard may run meanwhile.
-pub(crate) fn set_aside(root: &Directory) -> Result<PathBuf, DiskError> {
+pub(crate) fn set_aside(root: &Directory, home: &Path) -> Result<PathBuf, DiskError> {
     let why = "this state was set aside, and shares files with its node; to use it, copy it with 'cp -a', \
                and delete the file 'excluded' in the copy";
-    root.set_aside_node((EXCLUDED_FILE, why))
+    root.set_aside_node(home, (EXCLUDED_FILE, why))
+}
+
+/// Keeps only what a recovery is planned from.
+pub(crate) fn set_aside_catalog(root: &Directory) -> Result<PathBuf, DiskError> {
+    root.set_aside_catalog((
+        EXCLUDED_FILE,
+        "this is a node's catalog before a recovery, without any records",
+    ))
 }
 
 pub(crate) fn check_not_excluded(dir: &Path) -> Result<(), ConfigError> {

@@ -69,6 +69,8 @@ pub use overlay::packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
 pub use overlay::shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 pub use segments::{log_name, segment_name};
 #[doc(hidden)]
+pub use set_aside::node::SetAsidePlace;
+#[doc(hidden)]
 pub use set_aside::{SET_ASIDE_DIRECTORY, mark_set_aside, set_aside_segments};
 
 /// How files are opened.

@@ -5,11 +5,14 @@
 //! | entry | contents |
 //! | --- | --- |
 //! | `TIME-recovery` | the whole node |
+//! | `TIME-catalog` | its small files, if `recover` has put the whole node elsewhere or nowhere |
 //! | `TIME-log-G-segment-N` | one segment, with its map, and the shared files that may hold its blocks, with their tables |
 //! | `TIME-pack-N` | a pack that the node has given up although it could not read all of it |
 //!
 //! The journal and the files beside it are overwritten in place, so they are copied. All others get hard links: their
 //! durable bytes never change, and a file with a second name is neither reused nor punched.
+
+pub(crate) mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
@@ -29,16 +32,12 @@ use rustix::io::Errno;
 use super::evidence::{self, list};
 use super::overlay::packs::ignore_loss;
 use super::segments::relative_path;
-use super::{
-    Directory, DiskError, FILL_SIZE, LINK_SUFFIX, PACKS_DIRECTORY, SHARED_DIRECTORY, SharedReader,
-    shared_path,
-};
+use super::{Directory, DiskError, FILL_SIZE, LINK_SUFFIX, SharedReader, shared_path};
 use crate::clock;
 
 /// The directory of a shard's entries. Those of the whole node are in that of shard 0.
 pub const SET_ASIDE_DIRECTORY: &str = "set-aside";
 
-const NODE_LABEL: &str = "recovery";
 /// In a segment's entry: a decimal number above that of each shared file at the time. Later files hold later blocks.
 const NEXT_FILE_NAME: &str = "next-file";
 
@@ -89,11 +88,6 @@ fn entries(shard: &Path, label: &str) -> Result<Vec<PathBuf>, DiskError> {
     let home = shard.join(SET_ASIDE_DIRECTORY);
     let all = list(&home).map_err(unreadable(&home))?;
     Ok(all.into_iter().filter(|it| label_of(it) == label).collect())
-}
-
-/// The entries that hold a whole node, oldest first.
-pub(crate) fn set_aside_nodes(root: &Path) -> Result<Vec<PathBuf>, DiskError> {
-    entries(root, NODE_LABEL)
 }
 
 /// The entries that hold this segment, oldest first.
@@ -256,43 +250,6 @@ impl Entry<'_> {
         target.sync_all()
     }
 
-    /// Adds a shard's directory, given relative to the node's. Worker threads may move blocks meanwhile, but only
-    /// from packs and shared files into segments. So segments come last.
-    fn add_shard(&mut self, shard: &Path) -> io::Result<()> {
-        let root = self.shard.path();
-        let names_in = |directory: &Path| -> io::Result<Vec<PathBuf>> {
-            let paths = list(&root.join(directory))?;
-            let file_names = paths.iter().filter_map(|path| path.file_name());
-            let mut names = Vec::from_iter(file_names.map(|name| directory.join(name)));
-            names.retain(|it| {
-                let is_temporary = it.extension().is_some_and(|it| it == "new" || it == "next");
-                !is_temporary && name_of(it) != "lock" && !name_of(it).starts_with("spare-")
-            });
-            names.sort_by_key(|it| (name_of(it).starts_with("log-"), it.clone()));
-            Ok(names)
-        };
-        let mut others = Vec::new();
-        for name in names_in(shard)? {
-            match evidence::metadata(&root.join(&name))? {
-                Some(found) if found.is_file() => self.copy(&root.join(&name), &name)?,
-                _ => others.push(name),
-            }
-        }
-        for directory in others {
-            let name = name_of(&directory);
-            if name.starts_with("shard-") {
-                self.add_shard(&directory)?;
-            } else if name.starts_with("log-")
-                || [PACKS_DIRECTORY, SHARED_DIRECTORY].contains(&name)
-            {
-                for file in names_in(&directory)? {
-                    self.link(&root.join(&file), &file)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Adds a segment from a shard or from another entry. Its shared files come from `shared` if that has them.
     fn add_segment(
         &mut self,
@@ -312,43 +269,43 @@ impl Entry<'_> {
 }
 
 impl Directory {
-    /// Durably adds an entry, whole or not at all.
+    /// Durably adds an entry to the shard's own, whole or not at all.
     fn set_aside(
         &self,
         label: &str,
         fill: impl FnOnce(&mut Entry<'_>) -> io::Result<()>,
     ) -> Result<PathBuf, DiskError> {
+        self.set_aside_in(&self.path.join(SET_ASIDE_DIRECTORY), label, fill)
+    }
+
+    /// The same in the directory `home`, whose parent must exist.
+    fn set_aside_in(
+        &self,
+        home: &Path,
+        label: &str,
+        fill: impl FnOnce(&mut Entry<'_>) -> io::Result<()>,
+    ) -> Result<PathBuf, DiskError> {
         static FILLING: Mutex<()> = Mutex::new(());
         let _alone = FILLING.lock().expect("a panic ends the process");
-        let home = self.path.join(SET_ASIDE_DIRECTORY);
+        let parent = home.parent().expect("it is in a directory");
         let mut entry = Entry {
             shard: self,
             path: home.join(format!("{label}.new")),
-            made: BTreeSet::from([self.path.clone()]),
+            made: BTreeSet::from([parent.to_owned()]),
         };
         // The node still has everything that an unfinished entry holds.
         let _ = fs::remove_dir_all(&entry.path);
         let mut paths = (clock::date().0..).map(|time| home.join(format!("{time}-{label}")));
         let path = paths.find(|it| !it.exists()).expect("few are used");
-        let sync = |directory: &PathBuf| File::open(directory)?.sync_all();
+        let sync = |directory: &Path| File::open(directory)?.sync_all();
         let result = fill(&mut entry)
-            .and_then(|()| entry.made.iter().try_for_each(sync))
+            .and_then(|()| entry.made.iter().try_for_each(|it| sync(it)))
             .and_then(|()| fs::rename(&entry.path, &path))
-            .and_then(|()| sync(&home));
+            .and_then(|()| sync(home));
         if result.is_err() {
             let _ = fs::remove_dir_all(&entry.path);
         }
-        result.map(|()| path).map_err(failed(&home))
-    }
-
-    /// Sets the whole node aside, with a further file of this name and text. No shard may run meanwhile.
-    pub(crate) fn set_aside_node(&self, (name, text): (&str, &str)) -> Result<PathBuf, DiskError> {
-        self.set_aside(NODE_LABEL, |entry| {
-            entry.add_shard("".as_ref())?;
-            let file = entry.create(name.as_ref())?;
-            file.write_all_at(text.as_bytes(), 0)?;
-            file.sync_all()
-        })
+        result.map(|()| path).map_err(failed(home))
     }
 
     /// Sets a segment aside. Call it before these spans are cancelled. They are not all if a table or the map is lost.

@@ -39,7 +39,7 @@ pub use self::start::raise_descriptor_limit;
 use crate::config::{Layout, VoterAddress};
 use crate::control::ControlThread;
 use crate::control::leadership::LeadershipWatch;
-use crate::disk::Access;
+use crate::disk::{Access, SetAsidePlace};
 use crate::failure::NodeFailure;
 use crate::gossip::board::Board;
 use crate::gossip::service::Service;
@@ -77,6 +77,7 @@ pub struct NodeBuilder {
     balances_leaders: bool,
     memory: memory::Settings,
     rack: String,
+    set_aside_place: SetAsidePlace,
     gossip_key_file: Option<PathBuf>,
     tls: Option<Tls>,
     tls_mode: TlsMode,
@@ -149,6 +150,7 @@ impl Node {
             balances_leaders: true,
             memory: memory::Settings::default(),
             rack: String::new(),
+            set_aside_place: SetAsidePlace::DataDirectory,
             gossip_key_file: None,
             tls: None,
             tls_mode: TlsMode::default(),
@@ -389,6 +391,14 @@ impl NodeBuilder {
     #[must_use]
     pub fn one_write(mut self) -> Self {
         self.shape.journal_writes_max = 1;
+        self
+    }
+
+    /// Where the node keeps its state before it enters a recovery or accepts a loss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn set_aside_in(mut self, place: SetAsidePlace) -> Self {
+        self.set_aside_place = place;
         self
     }
 

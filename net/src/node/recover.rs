@@ -14,11 +14,22 @@ use crate::client::channel::Channel;
 use crate::client::progress::Progress;
 use crate::clock;
 use crate::config::{self, ConfigError, Founding, Identity, catalog_file};
-use crate::disk::set_aside::set_aside_nodes;
-use crate::disk::{Access, Directory, PINS_FILE};
+use crate::disk::set_aside::node::set_aside_catalogs;
+use crate::disk::{Access, Directory, PINS_FILE, SetAsidePlace};
 use crate::failure::StartError;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a recovery does with the node's present state.
+#[derive(Debug)]
+pub enum EarlierState {
+    /// It is set aside in this directory.
+    SetAside(PathBuf),
+    /// The operator goes without it.
+    Dropped,
+    /// An earlier run has done one or the other, and has changed the catalog since.
+    Settled,
+}
 
 /// A recovery that is planned and not yet written. It holds the directory's lock.
 #[derive(Debug)]
@@ -32,6 +43,7 @@ pub struct PlannedRecovery {
     lock: Directory,
     /// An earlier run has set the same state aside.
     is_repeated: bool,
+    place: SetAsidePlace,
     /// The other survivors can run the old catalog.
     has_rival_quorum: bool,
 }
@@ -47,7 +59,7 @@ impl PlannedRecovery {
             return Err(ConfigError::unusable(dir, "this node has never run, so it holds no data; recover from another node's directory".into()).into());
         }
         let mut catalog = founding.catalog(dir)?;
-        let entries = if catalog.is_detached() { set_aside_nodes(dir)? } else { Vec::new() };
+        let entries = if catalog.is_detached() { set_aside_catalogs(dir)? } else { Vec::new() };
         let earlier = catalog_before_recovery(dir, &entries);
         let is_repeated = earlier.is_some();
         catalog = earlier.unwrap_or(catalog);
@@ -63,6 +75,7 @@ impl PlannedRecovery {
             dir: dir.to_owned(),
             lock,
             is_repeated,
+            place: SetAsidePlace::DataDirectory,
             has_rival_quorum,
         })
     }
@@ -117,13 +130,37 @@ impl PlannedRecovery {
         names
     }
 
+    /// Chooses where the directory's state is set aside.
+    pub fn set_aside_in(&mut self, place: SetAsidePlace) {
+        self.place = place;
+    }
+
+    /// Fails as [`commit`](Self::commit) would for lack of room.
+    pub fn earlier_state(&self) -> Result<EarlierState, ConfigError> {
+        if self.is_repeated {
+            return Ok(EarlierState::Settled);
+        }
+        let home = self.lock.plan_set_aside(&self.place, &self.identity.node_name);
+        let home = home.map_err(|error| self.unchanged(&error))?;
+        Ok(home.map_or(EarlierState::Dropped, EarlierState::SetAside))
+    }
+
+    fn unchanged(&self, error: &dyn std::error::Error) -> ConfigError {
+        ConfigError::unusable(&self.dir, format!("{error}; nothing was changed"))
+    }
+
     /// Sets the directory's state aside, and writes the recovery. The logs change at the node's next start.
     pub fn commit(self) -> Result<(), ConfigError> {
         config::restore(&self.dir)?;
-        if !self.is_repeated {
-            catalog_file::set_aside(&self.lock).map_err(|error| {
-                ConfigError::unusable(&self.dir, format!("{error}; nothing was changed"))
-            })?;
+        if let EarlierState::SetAside(home) = self.earlier_state()? {
+            catalog_file::set_aside(&self.lock, &home).map_err(|error| self.unchanged(&error))?;
+        }
+        if !self.is_repeated && self.place != SetAsidePlace::DataDirectory {
+            // A disk without any room must not block the recovery. A further run then builds on this one.
+            match catalog_file::set_aside_catalog(&self.lock) {
+                Err(error) if !error.is_full() => return Err(self.unchanged(&error)),
+                _ => {}
+            }
         }
         catalog_file::write(&self.dir, &self.catalog)?;
         config::raise_format(&self.dir, self.catalog.topology().level).map(drop)

@@ -116,6 +116,8 @@ impl NodeBuilder {
             timing: self.timing,
             setup: shard_setup,
             root: directory,
+            node_name: identity.node_name.clone(),
+            set_aside_place: self.set_aside_place,
             calibration: calibration.clone(),
             ring: self.ring,
             io_backend,

@@ -16,7 +16,7 @@ use crate::clock;
 use crate::config::shard_directory;
 use crate::disk::files::Files;
 use crate::disk::read_retry::ReadRetry;
-use crate::disk::{Calibration, Directory, DiskError, journal_name};
+use crate::disk::{Calibration, Directory, DiskError, SetAsidePlace, journal_name};
 use crate::event_loop::Buffers;
 use crate::event_loop::mesh::Mesh;
 use crate::event_loop::{ControlLink, EventLoop, Job, Network};
@@ -48,6 +48,8 @@ pub(crate) struct Plan {
     pub(crate) timing: Timing,
     pub(crate) setup: Setup,
     pub(crate) root: Directory,
+    pub(crate) node_name: String,
+    pub(crate) set_aside_place: SetAsidePlace,
     pub(crate) calibration: Calibration,
     pub(crate) ring: RingOptions,
     pub(crate) io_backend: IoBackend,

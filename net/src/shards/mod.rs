@@ -158,15 +158,26 @@ impl Shards {
     /// Pauses the shards, and sets the node's state aside. It blocks.
     pub(crate) fn set_aside(&self) -> Result<Pause, String> {
         const STOPPING: &str = "the node is stopping";
-        let (running, pause) = (self.0.upgrade().ok_or(STOPPING)?, self.pause());
+        let running = self.0.upgrade().ok_or(STOPPING)?;
+        let plan = &running.plan;
+        // A node without room tries again and again, so it neither pauses its shards nor fills its disk for that.
+        let home = plan.root.plan_set_aside(&plan.set_aside_place, &plan.node_name);
+        let home = home.map_err(|it| it.to_string())?;
+        let pause = self.pause();
         while pause.running.recv_timeout(STOP_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             if running.stopping.load(Ordering::Acquire) {
                 return Err(STOPPING.into());
             }
         }
-        let entry = catalog_file::set_aside(&running.plan.root).map_err(|it| it.to_string())?;
-        let text = format!("{INFO_LABEL}this node's state is set aside in {}", entry.display());
-        running.plan.notices.report(text);
+        let text = match home {
+            Some(home) => {
+                let entry = catalog_file::set_aside(&plan.root, &home);
+                let entry = entry.map_err(|it| it.to_string())?;
+                format!("{INFO_LABEL}this node's state is set aside in {}", entry.display())
+            }
+            None => "this node's state is not set aside, because of --no-set-aside".to_owned(),
+        };
+        plan.notices.report(text);
         Ok(pause)
     }
 

@@ -31,6 +31,7 @@ pub(crate) mod recover;
 pub(crate) mod resolve;
 pub(crate) mod scrub;
 pub(crate) mod serve;
+mod set_aside;
 pub(crate) mod sim;
 pub(crate) mod status;
 pub(crate) mod tail;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX, Retention};
 use ringwood_kafka::topic::partition_of;
-use ringwood_net::node::recover::PlannedRecovery;
+use ringwood_net::node::recover::{EarlierState, PlannedRecovery};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::parse_name;
 use ringwood_ops::cli::{output, refusal, signals};
@@ -16,6 +16,7 @@ use ringwood_ops::offline::journal::Journal;
 use ringwood_ops::offline::log::Log;
 
 use super::admin::prompt;
+use super::set_aside;
 use super::verify::damage_table;
 
 /// Restart a cluster whose majority is lost for good
@@ -29,8 +30,9 @@ use super::verify::damage_table;
 ///   4. Start that node, then the others. Run 'member add' for new ones, which restores the replicas.
 ///
 /// All other nodes are shut out: they stop as soon as they and the recovered cluster reach each other.
-/// Each survivor keeps its earlier state in DIR/set-aside. Until the node starts, running this command
-/// again replaces the plan.
+/// Each survivor keeps its earlier state in DIR/set-aside, which takes up to 256 MiB per shard. Where that
+/// room is lacking, give --set-aside or --no-set-aside: here for this node, and to 'serve' for the others.
+/// Until the node starts, running this command again replaces the plan.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Args {
@@ -45,6 +47,8 @@ pub(crate) struct Args {
     /// Continue from a damaged replica, although another survivor may have an intact one
     #[arg(long)]
     accept_damage: bool,
+    #[command(flatten)]
+    set_aside: set_aside::Flags,
     /// The cluster's name, instead of typing it at the prompt
     #[arg(long, value_name = "CLUSTER", alias = "cluster")]
     confirm: Option<String>,
@@ -78,6 +82,9 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Refused, format!("still running, and would be shut out: {}", running.join(", ")))
             .fix("if a majority is alive, use 'ringwood member replace'; otherwise stop them and name them in --keep"));
     }
+    planned.set_aside_in(args.set_aside.place());
+    let earlier_state = planned.earlier_state().map_err(|error| refusal::of_config(&error))?;
+    let _ = output::print(&describe(&earlier_state))?;
     if args.dry_run {
         let _ = output::print("dry run: nothing was changed\n")?;
         return Ok(Exit::Ok);
@@ -95,11 +102,27 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         .fix("type it at the prompt, or pass it with --confirm"));
     }
     planned.commit().map_err(|error| refusal::of_config(&error))?;
-    let _ = output::print(&format!(
-        "recovered; the earlier state is in {0}/set-aside; next: ringwood serve {0}\n",
-        args.dir.display()
-    ))?;
+    let kept = match earlier_state {
+        EarlierState::SetAside(home) => format!("the earlier state is in {}; ", home.display()),
+        EarlierState::Dropped | EarlierState::Settled => String::new(),
+    };
+    let _ =
+        output::print(&format!("recovered; {kept}next: ringwood serve {}\n", args.dir.display()))?;
     Ok(Exit::Ok)
+}
+
+fn describe(earlier_state: &EarlierState) -> String {
+    match earlier_state {
+        EarlierState::SetAside(home) => {
+            format!("this node's state is set aside in {}\n", home.display())
+        }
+        EarlierState::Dropped => {
+            "warning: this node's state is not set aside, so the recovery cannot be undone\n".into()
+        }
+        EarlierState::Settled => {
+            "this replaces an earlier plan, and sets nothing more aside than that did\n".into()
+        }
+    }
 }
 
 /// The survivors that give up their replica of a log, because the log continues from another node's.

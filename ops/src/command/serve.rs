@@ -27,7 +27,7 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
 
 use super::init::parse_voter;
-use super::{http, kafka, tls};
+use super::{http, kafka, set_aside, tls};
 
 /// The node is polled for failure, because a blocking wait would prevent stopping it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
@@ -116,6 +116,9 @@ pub(crate) struct Args {
     /// Disable automatic leader balancing
     #[arg(long)]
     no_balance: bool,
+
+    #[command(flatten)]
+    set_aside: set_aside::Flags,
 
     /// Shortest election timeout, whatever is measured; 30ms to 3s
     #[arg(long, value_name = "DURATION", default_value = "30ms", value_parser = parse_duration)]
@@ -254,6 +257,7 @@ fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<Node
         .election_timeout_max(args.election_timeout_max)
         .read_lease(args.read_lease.unwrap_or_default())
         .rack(args.rack.clone().unwrap_or_default())
+        .set_aside_in(args.set_aside.place())
         .own_process(args.kafka.memory_bounds())
         .lock_memory();
     if let Some(size) = args.memory {

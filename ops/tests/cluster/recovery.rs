@@ -1,6 +1,7 @@
 //! The documented procedures for recovering from a lost quorum, and for restoring a backup.
 
 mod hurried;
+mod room;
 
 use ringwood_testing::{Fleet, command, eventually, succeed};
 

@@ -10,7 +10,8 @@ use crate::topology::{are_rivals, era_of};
 /// The pause between two requests for metadata, and between two dials of an idle client.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
 
-const SHUT_OUT: &str = "the cluster was recovered without it";
+const SHUT_OUT: &str =
+    "the cluster was recovered without it, or it has yet to enter the recovery; see its log";
 
 /// How recent the client's metadata is.
 #[derive(Debug, Default)]

@@ -102,7 +102,10 @@ fn an_entry_is_whole_or_absent_whichever_read_fails() {
     );
     fail_each_read(
         prepare,
-        |shard| drop(shard.directory.set_aside_node(("note", "text"))),
+        |shard| {
+            let home = shard.dir.path().join(SET_ASIDE_DIRECTORY);
+            drop(shard.directory.set_aside_node(&home, ("note", "text")));
+        },
         |shard| has_all(shard, &of_node),
     );
 }
