@@ -16,11 +16,14 @@ use super::disk::{Found, Name, ReadDisk, WriteDisk, copy, read_list};
 use super::{Resolved, SharedFiles, Span, State, lock};
 use crate::bugs::{self, Bug};
 use crate::id::Nanos;
-use crate::limits::{JOURNAL_FILE_COUNT, SECTOR_SIZE};
+use crate::limits::{JOURNAL_FILE_COUNT, SECTOR_SIZE, SEGMENT_WRITE_SIZE};
 use crate::log::segment::span::{Segment, Usage};
 
 /// Logs with the same retention delete their spans of a file at about the same time, and then nothing is copied.
 const COPY_DELAY: Nanos = Nanos::from_millis(3_000);
+
+/// On a disk that is short of space, a copy is worth it if the dead bytes exceed this part of the live ones.
+const TIGHT_PART: u64 = 16;
 
 /// When [`SharedFiles::maintain`] must be called again, at the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +144,7 @@ impl Space {
         let sum = |of: fn(&File) -> u64| self.intact().map(|it| of(&it.1)).sum::<u64>();
         let dead_size = sum(File::dead_size);
         // Holes free little of small blocks.
-        let part = if dead_size > free_size { 16 } else { 4 };
+        let part = if dead_size > free_size { TIGHT_PART } else { 4 };
         let is_wasteful = dead_size > sum(File::used_size) / part;
         self.wasteful_since = is_wasteful.then(|| self.wasteful_since.unwrap_or(now));
         let dead_part = |file: &File| (file.dead_size() << 16) / file.live_size.max(1);
@@ -211,6 +214,40 @@ impl SharedFiles {
             return self.begin_emptying(disk, file, part).map(|()| Next::Now);
         }
         Ok(space.wasteful_since.map_or(Next::Never, |_| Next::Later))
+    }
+
+    /// Does one step that returns space, without the delays of [`maintain`](Self::maintain). Returns false if none is
+    /// left. A file that `is_held` has another name that keeps its space, so it is not copied.
+    pub fn reclaim<D: WriteDisk>(
+        &self,
+        disk: &mut D,
+        is_held: impl Fn(u64) -> bool,
+    ) -> Result<bool, D::Error> {
+        self.count(disk)?;
+        self.read_older_tables(disk)?;
+        let mut state = lock(&self.state);
+        let space = &state.space;
+        if space.emptying.is_some() {
+            self.copy_next(disk, &mut state, SEGMENT_WRITE_SIZE as u64)?;
+            return Ok(true);
+        }
+        let dead = space.intact().find(|(_, file)| file.live_size == 0);
+        let to_punch = space.to_punch(0);
+        let wasteful = space.intact().filter(|(number, file)| {
+            file.dead_size() > file.used_size() / TIGHT_PART && !is_held(*number)
+        });
+        let to_empty = wasteful.max_by_key(|(_, file)| file.dead_size());
+        drop(state);
+        if let Some((file, _)) = dead {
+            self.delete_if_dead(disk, file)?;
+        } else if let Some(file) = to_punch {
+            self.punch(disk, file)?;
+        } else if let Some((file, _)) = to_empty {
+            self.begin_emptying(disk, file, TIGHT_PART)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// A segment whose spans are due for its map. The age for that differs between logs, so that their maps are

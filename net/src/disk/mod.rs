@@ -32,6 +32,7 @@ mod lock;
 pub(super) mod overlay;
 pub(crate) mod owner;
 pub(super) mod read_retry;
+mod reclaim;
 mod replace;
 mod segments;
 pub(crate) mod set_aside;

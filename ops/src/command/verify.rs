@@ -174,8 +174,12 @@ async fn repair_shard(
                 if args.flags.dry_run {
                     break;
                 }
+                if repaired.len() == count && not_repaired.is_empty() {
+                    repairer.make_room(&logs);
+                }
                 match repairer.repair(log, damaged, donors).await {
                     Ok(mut done) => {
+                        repairer.make_room(&logs);
                         done.file = directory.in_node(&done.file);
                         repaired.push(done);
                     }

@@ -48,12 +48,14 @@ fn complete(repairer: &Repairer<'_>) -> Result<(), Failure> {
         return Ok(());
     }
     let journal = Journal::read(shard, repairer.tag);
-    for log in Log::all(shard, journal.recovered.as_ref())? {
+    let logs = Log::all(shard, journal.recovered.as_ref())?;
+    for log in &logs {
         let numbers = log.expected().into_iter();
         for number in numbers.filter(|it| returned.contains(&(log.group, *it))) {
             let damaged = DamagedSegment { number, is_state_only: false };
+            repairer.make_room(&logs);
             // Without donors, nothing waits.
-            let result = repairer.repair(&log, damaged, &mut Donors::default()).now_or_never();
+            let result = repairer.repair(log, damaged, &mut Donors::default()).now_or_never();
             let name = format!("log {}: segment {number}", log.name);
             output::message(match result.expect("no node is asked") {
                 Ok(_) => format!("{name} is complete with the files that were put back"),

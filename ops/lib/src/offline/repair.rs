@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::LocalBoxFuture;
 use ringwood_core::id::{GroupId, Index, Term, UnixSeconds};
+use ringwood_core::limits::{JOURNAL_FILE_SIZE, SEGMENT_SIZE_MAX};
 use ringwood_core::log::Base;
 use ringwood_core::log::footer::{SEGMENT_FOOTER_SIZE, SegmentFooter};
 use ringwood_core::log::offline::{Rebuild, SegmentEnd, SegmentPieces, What};
@@ -25,7 +26,10 @@ use super::donor::Donors;
 use super::file::SegmentParts;
 use super::log::Log;
 use super::{Directory, segment_file};
-use crate::cli::output::Wide;
+use crate::cli::output::{self, Wide};
+
+/// The free space that a repair keeps: for the next segment, and then for the live blocks of one shared file.
+const ROOM: u64 = SEGMENT_SIZE_MAX + JOURNAL_FILE_SIZE;
 
 const HEAD_UNKNOWN: &str = "its header is lost and cannot be derived from this disk or the reachable nodes; start the \
      node, which repairs it once its peers are up";
@@ -88,6 +92,30 @@ impl Repairer<'_> {
         })
     }
 
+    /// Call it between repairs. A rebuilt segment has its blocks in its own file, so their space in the
+    /// shared files must return. `logs` are all of the shard's.
+    pub fn make_room(&self, logs: &[Log]) {
+        // Without the journal, nothing shows which logs exist.
+        if logs.iter().all(|log| log.known.is_none()) {
+            return;
+        }
+        let first_segment = |log: &Log| {
+            let checkpoint = log.known.as_ref().and_then(|known| known.checkpoint.as_ref());
+            checkpoint.map_or(log.origin, |checkpoint| checkpoint.first_segment)
+        };
+        let first_segments = logs.iter().map(|log| (log.group, first_segment(log))).collect();
+        match self.writer.reclaim(&first_segments, ROOM) {
+            // The next rebuild reports a full disk.
+            Err(error) if !error.is_full() => {
+                output::message(format!(
+                    "warning: the space of shared files cannot be freed: {error}"
+                ));
+            }
+            _ => {}
+        }
+        self.directory.forget_parts();
+    }
+
     /// Returns the number of blocks fetched from other nodes.
     async fn rewrite(
         &self,
@@ -127,7 +155,10 @@ impl Repairer<'_> {
         let install = || {
             let shared = disk::SharedReader(self.writer.path().into()).open()?;
             self.writer.finish_replacements(&shared)?;
-            self.writer.mend_segment(log.group, number, 0, &bytes)?;
+            if let Err(error) = self.writer.mend_segment(log.group, number, 0, &bytes) {
+                // The partial file may have filled the disk.
+                return self.writer.discard_mended(log.group, number).and(Err(error));
+            }
             let packs = disk::Packs::open(self.writer)?;
             self.writer.install_replacement((&packs, &shared), (log.group, number), false)
         };

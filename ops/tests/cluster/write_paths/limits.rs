@@ -136,6 +136,32 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
 }
 
 #[test]
+fn an_offline_repair_of_many_segments_needs_only_the_room_that_the_manual_states() {
+    let home = tempdir();
+    let Some(disks) = file_systems_of_size(home.path(), 1, 1 << 30) else {
+        return;
+    };
+    let workload = Workload { record_count: 1_100, ..SHARING };
+    let mut campaign = Campaign::written(home, Some(disks), 2, workload);
+    campaign.check(0);
+    let dir = campaign.stop(0);
+    // All logs have blocks there, so all their segments are rebuilt.
+    let damaged = campaign.files(0, ".journal").remove(0);
+    fill(&damaged, 8 << 20, 16 << 20);
+    let filling = campaign.disks.as_ref().unwrap()[0].fill();
+    let file = fs::File::options().write(true).open(&filling).unwrap();
+    file.set_len(size_of(&filling) - (128 << 20)).unwrap();
+    file.sync_all().unwrap();
+    let repair =
+        run(&["verify", "-o", "json", "--repair-from", &campaign.nodes.addresses[1]], &dir);
+    let report = json(&repair);
+    assert_eq!(report["not_mended"], serde_json::json!([]));
+    assert!(report["mended"].as_array().unwrap().len() >= 5, "{report}");
+    campaign.start(0);
+    campaign.check(0);
+}
+
+#[test]
 fn a_node_restarts_with_few_files_and_a_scrub_replaces_a_ruined_pack() {
     let workload =
         Workload { log_count: 1_000, record_size: 4 << 10, record_count: 6, watched: "packs" };

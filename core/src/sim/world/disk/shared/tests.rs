@@ -280,6 +280,19 @@ fn a_trim_frees_a_full_disk() {
 }
 
 #[test]
+fn a_repair_reclaims_the_spans_of_a_rebuilt_segment_but_copies_no_held_file() {
+    let mut model = checkpointed();
+    model.rebuild((GROUPS[0], 0)).unwrap();
+    model.restart();
+    let files = model.disk.shared_files();
+    assert!((0..1_000).any(|_| files.reclaim(&mut model.disk, |file| file == 0) == Ok(false)));
+    model.check();
+    assert!(model.disk.shared.contains_key(&Name::Shared(0)));
+    let (size, live_size) = model.sizes();
+    assert!(size <= live_size + live_size / 16 + FILE_SIZE as u64 / 2, "{size} for {live_size}");
+}
+
+#[test]
 fn a_lost_map_or_segment_is_no_reason_to_delete_its_blocks() {
     for is_map in [true, false] {
         let mut model = filled();
