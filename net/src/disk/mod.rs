@@ -14,7 +14,7 @@
 //!               shared/<12 digits>.journal   a former journal file with blocks of many logs
 //!               shared/<12 digits>.table     whose blocks those are
 //!               packs/pack-<12 digits>       small segment writes of many logs
-//!               set-aside/                   what recoveries and incomplete repairs have replaced, and unreadable packs
+//!               set-aside/                   what recoveries and incomplete repairs have replaced, and unmerged packs
 //! ```
 //!
 //! Opening a missing journal or segment is an error, so a wiped or swapped disk is never taken for

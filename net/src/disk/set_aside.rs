@@ -7,7 +7,7 @@
 //! | `TIME-recovery` | the whole node |
 //! | `TIME-catalog` | its small files, if `recover` has put the whole node elsewhere or nowhere |
 //! | `TIME-log-G-segment-N` | one segment, with its map, and the shared files that may hold its blocks, with their tables |
-//! | `TIME-pack-N` | a pack that the node has given up although it could not read all of it |
+//! | `TIME-pack-N` | a pack that the node has given up although it could not move all of it into segments |
 //!
 //! The journal and the files beside it are overwritten in place, so they are copied. All others get hard links: their
 //! durable bytes never change, and a file with a second name is neither reused nor punched.

@@ -21,8 +21,8 @@ use crate::ring::{Family, IoError};
 pub struct PackIndex {
     pub(super) path: PathBuf,
     pub(super) pieces: pack::PackIndex,
-    /// The packs whose header or data could not be read. Nothing shows that they are not needed.
-    pub(super) unreadable: BTreeSet<u64>,
+    /// The packs that could not be read, or whose segment's file is lost. Nothing shows that they are not needed.
+    pub(super) unmerged: BTreeSet<u64>,
 }
 
 impl PackIndex {
@@ -49,7 +49,7 @@ impl PackIndex {
             let mut headers = vec![0; DATA_AT];
             read_pack(&index.path, number, 0, &mut headers)?;
             if format::decode(&headers).is_none() {
-                index.unreadable.insert(number);
+                index.unmerged.insert(number);
             }
             index.pieces.add_found(number, size, &headers);
         }

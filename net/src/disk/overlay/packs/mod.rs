@@ -242,9 +242,9 @@ impl Packs {
         spares: &mut Spares,
     ) -> Result<(), DiskError> {
         let packs = directory.child(PACKS_DIRECTORY)?;
-        if lock(&self.index).unreadable.contains(&number) {
+        if lock(&self.index).unmerged.contains(&number) {
             directory.set_aside_pack(&pack_path(number))?;
-            lock(&self.index).unreadable.remove(&number);
+            lock(&self.index).unmerged.remove(&number);
         }
         let pack_count = lock(&self.index).pieces.pack_count();
         spares.put(&packs, &pack_name(number), pack_count - 1)?;
@@ -261,15 +261,18 @@ impl Packs {
     ) -> Result<(), DiskError> {
         let (path, mut batch) = (directory.path.join(PACKS_DIRECTORY), Vec::new());
         for merge in merges {
-            let Some(file) = open_for_merge(directory, merge.segment, merge.may_create())? else {
-                continue;
-            };
+            let file = open_for_merge(directory, merge.segment, merge.may_create())?;
+            // The node forgets a segment before it deletes the file, so this file is lost.
+            let is_lost = file.is_none() && lock(&self.index).pieces.holds(merge.segment);
             let runs = merge.runs(|number, at, target| {
-                if !read_pack(&path, number, at, target)? {
-                    lock(&self.index).unreadable.insert(number);
+                if is_lost || file.is_some() && !read_pack(&path, number, at, target)? {
+                    lock(&self.index).unmerged.insert(number);
                 }
                 Ok(())
             });
+            let Some(file) = file else {
+                continue;
+            };
             for (position, bytes) in runs.map_err(read_error(directory))? {
                 memory.take_if(|it| it.size() < bytes.len());
                 let buffer = memory.get_or_insert_with(|| AlignedBuffer::zeroed(bytes.len()));
@@ -295,7 +298,7 @@ impl Packs {
     }
 }
 
-/// `None` if the segment is deleted. The file is not locked, since the event loop may have it open.
+/// `None` if the segment's file is missing. The file is not locked, since the event loop may have it open.
 fn open_for_merge(
     directory: &Directory,
     (group, number): Segment,

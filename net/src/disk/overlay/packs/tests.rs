@@ -319,3 +319,21 @@ fn only_a_pack_that_cannot_be_read_is_set_aside() {
         assert_eq!(kept, size);
     }
 }
+
+#[test]
+fn a_pack_is_set_aside_if_a_segments_file_is_lost_but_not_if_the_segment_is_deleted() {
+    for is_deleted in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut model = Model::new(dir.path(), 1);
+        model.append(0..1, 2);
+        let pack = model.pack_paths().remove(0);
+        let batch = Batch::evict(&lock(&model.packs.index).pieces);
+        if is_deleted {
+            model.packs.forget(log(0), 1);
+        }
+        std::fs::remove_file(model.directory.segment_path(log(0), 0)).unwrap();
+        model.packs.run(&model.directory, &mut lock(&model.packs.writer), batch, |_| true).unwrap();
+        assert!(!pack.exists());
+        assert_eq!(dir.path().join("set-aside").exists(), !is_deleted);
+    }
+}
