@@ -43,6 +43,8 @@ PROFILE = "--config=profile.dev.package.ringwood-core.codegen-units=256"
 RELATED_SECONDS = 30
 # The time that is kept for the last step, which checks that the failed tests pass without a mutant.
 CONTROL_SECONDS = 90
+# With this code, `timeout` reports that it has ended its command.
+TIMEOUT_EXIT_CODE = 124
 
 
 class Result(Enum):
@@ -178,7 +180,7 @@ class Copy:
         done = subprocess.run(
             limit + command, cwd=self.source, env=self.environment, check=False, capture_output=True, text=True
         )
-        if self.seconds_left() <= 0:
+        if done.returncode == TIMEOUT_EXIT_CODE:
             raise TimeoutError
         for message in map(json.loads, done.stdout.splitlines()):
             if not done.returncode and message.get("executable") and message["profile"]["test"]:

@@ -161,6 +161,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_tiny_read_costs_as_much_as_one_of_the_least_size() {
+        assert_eq!(shares(&[(1, 1, 1, false), (1, 4, 4, false)]), [20, 80]);
+    }
+
+    #[test]
+    fn the_accounts_of_readers_that_have_left_are_dropped() {
+        let mut line = Line::default();
+        assert!(line.is_empty());
+        // The reads of this reader keep the line from becoming empty, and advance the virtual time.
+        (0..2).for_each(|_| line.push(claim(0, REPLAY), ()));
+        for reader in 1..1_000 {
+            line.push(claim(0, REPLAY), ());
+            line.push(claim(reader, REPLAY), ());
+            (0..2).for_each(|_| _ = line.pop(|_, ()| true));
+            assert_eq!((line.len(), line.is_empty()), (2, false));
+            assert!(line.finishes.len() <= 80, "{} accounts", line.finishes.len());
+        }
+    }
+
     /// 256 replays, of which the first 100 have had one more turn.
     fn busy_line() -> Line<usize, usize> {
         let mut line = Line::default();
