@@ -11,7 +11,7 @@ use ringwood_ops::{backup, remote, web};
 use crate::command::line::{self, Cli, Verb};
 use crate::command::{
     admin, append, bench, cert, check, consumer, dev, doctor, dump, elect, generate, gossip, init,
-    inspect, lease, log, read, recover, scrub, serve, sim, status, tail, unpin, verify,
+    inspect, lease, log, read, recover, resume, scrub, serve, sim, status, tail, unpin, verify,
 };
 
 fn main() -> ExitCode {
@@ -83,6 +83,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Verify(args) => verify::run(&args, &global).await,
         Verb::Dump(args) => dump::run(&args, &global),
         Verb::Recover(args) => recover::run(args).await,
+        Verb::Resume(args) => resume::run(&args),
         Verb::Unpin(args) => unpin::run(&args, &global),
         Verb::Generate(args) => generate::run(args),
         Verb::Sim(args) => sim::run(&args, &global).await,

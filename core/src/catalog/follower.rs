@@ -60,11 +60,11 @@ pub enum FollowError {
 impl fmt::Display for FollowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OtherFounding => "this node was initialised with other logs or shards, or for an earlier cluster of this name; initialise it again",
+            Self::OtherFounding => "this node was initialised with other logs or shards, or for an earlier cluster of this name; keep this directory, and initialise a new one",
             Self::Rewound => "the catalog has lost changes that this node has applied; stop this node and run 'ringwood recover' on it, with --keep for all other nodes",
-            Self::ShutOut => "the cluster was recovered without this node, whose data is left as it is; to use the machine again, run 'ringwood init --join' on an empty directory",
-            Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one; keep this directory, and see \"Undo a recovery\" in the troubleshooting guide",
-            Self::OtherRecovery => "'ringwood recover' has run twice, and the other recovery continues; keep this directory, and see \"Two recoveries\" in the troubleshooting guide",
+            Self::ShutOut => "the cluster was recovered without this node",
+            Self::RecoveredFromOlder => "the cluster was recovered from a node with an older catalog than this one",
+            Self::OtherRecovery => "'ringwood recover' has run twice, and the other recovery continues",
             Self::Unreadable => "the catalog has an entry that this release cannot read, so this node applies no later change; upgrade this node, or, if all nodes report this, see 'ringwood recover --help'",
         })
     }
@@ -106,6 +106,12 @@ impl Catalog {
     pub fn is_intact(bytes: &[u8]) -> bool {
         let parts = bytes.split_at_checked(CHECKSUM_LINE_SIZE);
         parts.is_some_and(|(line, json)| line == format!("{:08x}\n", crc32c(json)).as_bytes())
+    }
+
+    /// Whether two states have the same origin. Two clusters with the same names do not.
+    #[must_use]
+    pub fn is_same_cluster(&self, other: &Self) -> bool {
+        self.founding == other.founding && !self.is_foreign(other)
     }
 
     /// The snapshot as records. Once they are committed, trim the log to [`offset`](Self::offset).
@@ -229,10 +235,11 @@ impl Follower {
         Some(all?.concat()).filter(|bytes| Catalog::is_intact(bytes))
     }
 
-    /// Takes another node's state if it is newer, and returns whether it was.
+    /// Takes another node's state if it is newer, and returns whether it was. Unless the state comes from the
+    /// catalog's log, [`Catalog::judge`] must have accepted it.
     pub fn install(&mut self, me: NodeId, other: Catalog) -> Result<bool, FollowError> {
         let own = &self.catalog;
-        if other.founding != own.founding || own.is_foreign(&other) {
+        if !own.is_same_cluster(&other) {
             return Err(FollowError::OtherFounding);
         }
         if other.topology.level > Level::LATEST {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::lineage::NOT_STARTED;
 use super::request::Decisions;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
@@ -51,7 +52,7 @@ impl Catalog {
         if !self.is_detached {
             self.recovered_from = self.topology.revision;
         }
-        self.recovered_by = Some((u64::MAX, me));
+        self.recovered_by = Some((NOT_STARTED, me));
         self.topology.revision = first_revision(self.era() + 1, self.members.range(..me).count());
         self.spare_objects(self.topology.next_group, GROUP_GAP);
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);

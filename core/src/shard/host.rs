@@ -70,6 +70,8 @@ pub enum Event<'a> {
     Offer(GroupId, Box<Offer>),
     /// Replaces the alarms about the archive in this shard's status.
     ArchiveAlarms(Vec<String>),
+    /// Replaces the alarms about refused outsiders in this shard's status.
+    OutsiderAlarms(Vec<String>),
     /// Append as many of a backup's blocks as there is room for.
     Import(&'a Import, &'a [u8]),
 }
@@ -119,6 +121,7 @@ impl Shard {
             | Event::SlowFrame
             | Event::SharedUsage(_)
             | Event::Expanded(..)
+            | Event::OutsiderAlarms(_)
             | Event::ArchiveAlarms(_) => Need::ShortTurn,
             Event::ReplyRoom(..) if !self.requests.has_fetches_in_line() => Need::ShortTurn,
             _ => Need::Visit,
@@ -200,6 +203,7 @@ impl Shard {
             Event::ColdRead(read, result) => self.requests().on_cold_read(read, result),
             Event::Offer(group, offer) => self.requests().on_offer(group, *offer),
             Event::ArchiveAlarms(alarms) => self.requests.archive_alarms = alarms,
+            Event::OutsiderAlarms(alarms) => self.requests.outsider_alarms = alarms,
             Event::Import(import, blocks) => {
                 let result = self.requests().import(import, blocks);
                 self.cx.ask(Request::Imported(result));

@@ -11,6 +11,7 @@ use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
 use tokio::time::{Instant, sleep};
 
+use super::lineage::host_of;
 use super::survey::is_foreign;
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
@@ -36,7 +37,7 @@ impl Control {
                 () = self.moved.notified() => {}
                 result = self.read_log() => match result {
                     Ok(()) => sleep(RETRY_PAUSE).await,
-                    Err(error) => self.on_follow_error(error, None),
+                    Err(error) => self.on_follow_error(error),
                 },
             }
         }
@@ -110,8 +111,7 @@ impl Control {
         self.waiters.take();
     }
 
-    /// `peer` is the lineage of the state that could not be taken.
-    fn on_follow_error(&self, error: FollowError, peer: Option<Lineage>) {
+    fn on_follow_error(&self, error: FollowError) {
         self.is_following.set(false);
         if self.stuck.replace(Some(error)) != Some(error) {
             self.setup.notices.report(error.to_string());
@@ -120,7 +120,7 @@ impl Control {
             error,
             FollowError::ShutOut | FollowError::RecoveredFromOlder | FollowError::OtherRecovery
         ) {
-            self.give_way(error, peer);
+            self.give_way(error);
         }
     }
 
@@ -162,7 +162,7 @@ impl Control {
                 && !std::mem::replace(&mut is_removal_reported, true)
             {
                 let text = format!(
-                    "another node reports that this node {REMOVED}; if 'ringwood member list' agrees, stop it and delete its directory"
+                    "another node reports that this node {REMOVED}; if 'ringwood member list' agrees, stop it"
                 );
                 self.setup.notices.report(text);
             }
@@ -188,8 +188,8 @@ impl Control {
             names.sort_unstable();
             let _ = self.shared.exclusion.set(format!(
                 "another cluster with the same names answers in place of {}, so this node is left over from an \
-                 earlier cluster or restore; its data is left as it is. To use the machine again, run \
-                 'ringwood init --join' on an empty directory. If this node has the data that you need, stop the \
+                 earlier cluster or restore; keep its directory. To use the machine again, run \
+                 'ringwood init --join' on a new directory. If this node has the data that you need, stop the \
                  others and see 'ringwood recover --help'",
                 names.join(", ")
             ));
@@ -243,7 +243,11 @@ impl Control {
         let Ok(Ok(Ok(catalog))) = progress.watch(5 * TIMEOUT, fetch).await else {
             return;
         };
-        let lineage = catalog.lineage();
+        // The handshakes report which of two clusters' nodes is misconfigured.
+        let is_same_cluster = self.catalog().is_same_cluster(&catalog);
+        if !is_same_cluster || !self.on_lineage(catalog.any_lineage(), host_of(address)).await {
+            return;
+        }
         let installed = self.follower.borrow_mut().install(self.me(), catalog);
         match installed {
             Ok(true) => {
@@ -252,9 +256,8 @@ impl Control {
                 self.moved.notify_waiters();
                 self.notify();
             }
-            // The handshakes report which of the two nodes is misconfigured.
             Ok(false) | Err(FollowError::OtherFounding) => {}
-            Err(error) => self.on_follow_error(error, lineage),
+            Err(error) => self.on_follow_error(error),
         }
     }
 }

@@ -1,30 +1,48 @@
-//! Finds other histories of the cluster, and stops this node if [`Catalog::check_lineage`] says so.
+//! Finds other histories of the cluster, and does what [`Catalog::judge`] says about them.
 //!
 //! A recovered node asks each member until it has joined, and the nodes that were shut out for ever. It also asks its members
-//! in turn, since one may be recovered again from an earlier state. Any node asks a peer that refuses its links. A node that must stop tells its own members first, which may not reach the other side.
+//! in turn, since one may be recovered again from an earlier state. Any node asks a peer that refuses its links. A node that
+//! must pause tells its own members first, which may not reach the other side. Each of them judges for itself.
 //!
-//! [`Catalog::check_lineage`]: ringwood_core::catalog::Catalog::check_lineage
+//! [`Catalog::judge`]: ringwood_core::catalog::Catalog::judge
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
-use ringwood_core::catalog::{FollowError, Lineage};
-use ringwood_core::id::NodeId;
+use ringwood_core::catalog::{FollowError, Lineage, Outsiders, Verdict};
+use ringwood_core::id::{NodeId, ShardId};
 use tokio::time::sleep;
 
 use super::Control;
+use crate::clock;
+use crate::event_loop::Command;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest name in DNS. An address can come from another node.
+const HOST_SIZE_MAX: usize = 253;
+
+/// How the message of a paused node ends.
+const PAUSE_ADVICE: &str = "This node has paused, and its directory may have the only copy of some records, so keep it. If \
+    that recovery is a rehearsal or a mistake, stop its nodes and run 'ringwood resume' on this directory";
 
 #[derive(Debug, Default)]
 pub(super) struct State {
     /// The members that may have another history.
     unconfirmed: RefCell<BTreeSet<NodeId>>,
-    /// Why this node must stop, and the history that continues.
-    verdict: OnceCell<(FollowError, Option<Lineage>)>,
+    outsiders: RefCell<Outsiders>,
+    pause: OnceCell<Pause>,
+}
+
+/// Why this node must pause.
+#[derive(Debug)]
+struct Pause {
+    reason: String,
+    /// The history that continues.
+    lineage: Option<Lineage>,
 }
 
 impl Control {
@@ -34,38 +52,107 @@ impl Control {
         }
     }
 
-    /// Another node has this history.
-    pub(super) fn on_lineage(&self, peer: Lineage) {
-        let verdict = self.catalog().check_lineage(self.me(), &peer);
-        if let Err(error) = verdict {
-            self.give_way(error, Some(peer));
-        }
+    /// What this node tells others about its history.
+    pub(super) fn own_lineage(&self) -> Option<Lineage> {
+        self.catalog().current_lineage(self.is_following.get())
     }
 
-    pub(super) fn give_way(&self, error: FollowError, to: Option<Lineage>) {
-        let _ = self.lineage.verdict.set((error, to));
+    pub(super) fn is_known_outsider(&self, peer: &Lineage) -> bool {
+        self.lineage.outsiders.borrow().recall(peer).is_some()
+    }
+
+    /// The node at `source` has reported this history. Returns whether a state with that history may be installed.
+    pub(super) async fn on_lineage(&self, peer: Lineage, source: String) -> bool {
+        let known = self.lineage.outsiders.borrow().recall(&peer);
+        let verdict = match known {
+            Some(outsider) => Verdict::Refuse(outsider),
+            None => self.judge(&peer).await,
+        };
+        match verdict {
+            Verdict::Accept => return true,
+            Verdict::Refuse(outsider) => {
+                self.lineage.outsiders.borrow_mut().record(clock::now(), outsider, source);
+                self.changed.send_replace(());
+            }
+            Verdict::Pause(error) => {
+                let seen = self.catalog().describe_split(&peer);
+                let reason = format!("{error}: {source} reports {seen}. {PAUSE_ADVICE}");
+                self.begin_pause(Pause { reason, lineage: Some(peer) });
+            }
+        }
+        false
+    }
+
+    async fn judge(&self, peer: &Lineage) -> Verdict {
+        let mut asked = self.catalog().possible_witnesses(peer);
+        let mut witnesses = BTreeSet::new();
+        if !asked.is_empty() {
+            asked.remove(&self.me());
+            witnesses.insert(self.me());
+            let answers = self.ask_every_address::<Option<Lineage>>(asked, Local::Lineage).await;
+            for (node, lineage) in answers {
+                if self.catalog().shares_history(lineage.as_ref()) {
+                    witnesses.insert(node);
+                }
+            }
+            // This node may have been down when the author was removed.
+            if self.catalog().is_quorum(&witnesses) && !self.catalog().is_detached() {
+                let _ = self.catch_up().await;
+            }
+        }
+        self.catalog().judge(self.me(), peer, &witnesses)
+    }
+
+    /// Pauses because the catalog's own log has another history.
+    pub(super) fn give_way(&self, error: FollowError) {
+        self.begin_pause(Pause { reason: format!("{error}. {PAUSE_ADVICE}"), lineage: None });
+    }
+
+    fn begin_pause(&self, pause: Pause) {
+        let _ = self.lineage.pause.set(pause);
         self.changed.send_replace(());
+    }
+
+    /// Keeps the alarms, the server log and the metric about outsiders up to date. It never ends.
+    pub(super) async fn report_outsiders(&self) {
+        let current = || self.lineage.outsiders.borrow().alarms(clock::now());
+        let mut raised = Vec::new();
+        loop {
+            if raised.is_empty() {
+                self.until(|| !current().is_empty()).await;
+            }
+            let alarms = current();
+            if alarms != raised {
+                for alarm in alarms.iter().filter(|it| !raised.contains(*it)) {
+                    self.setup.notices.report(alarm.clone());
+                }
+                self.shared.outsider_count.store(alarms.len(), Ordering::Relaxed);
+                self.setup.shards.command(ShardId(0), Command::OutsiderAlarms(alarms.clone()));
+                raised = alarms;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Ends once it has stopped the node.
     pub(super) async fn watch_lineage(&self) {
-        let verdict = || self.lineage.verdict.get();
+        let pause = || self.lineage.pause.get();
         tokio::select! {
             () = self.keep_asking() => {}
-            () = self.until(|| verdict().is_some()) => {}
+            () = self.until(|| pause().is_some()) => {}
         }
-        if let Some((error, lineage)) = verdict() {
+        if let Some(Pause { reason, lineage }) = pause() {
             let _pause = self.setup.shards.pause();
             let others = self.all_nodes().into_iter().filter(|it| *it != self.me());
             self.tell_lineage(others.collect(), lineage.clone()).await;
-            self.exclude(error.to_string()).await;
+            self.exclude(reason.clone()).await;
         }
     }
 
     /// Call it before a recovery starts. It never returns if this node must stop.
     pub(super) async fn check_for_rivals(&self) {
         self.ask_lineage(self.all_nodes()).await;
-        if self.lineage.verdict.get().is_some() {
+        if self.lineage.pause.get().is_some() {
             std::future::pending::<()>().await;
         }
     }
@@ -95,16 +182,19 @@ impl Control {
         nodes.retain(|it| *it != self.me());
         nodes.extend(self.former_nodes());
         // A recovery that has not started may yet give way, so it stops nobody.
-        let own = self.catalog().lineage().filter(|_| !self.catalog().is_detached());
+        let own = self.own_lineage().filter(|_| !self.catalog().is_detached());
         let mut open = Vec::new();
+        let mut histories = Vec::new();
         let on_answer = |node, answer: io::Result<(_, Option<Lineage>)>| match answer {
             Ok((_, peer)) if self.catalog().shares_history(peer.as_ref()) => {}
             // An older release cannot tell.
             Err(error) if error.kind() == ErrorKind::InvalidInput => {}
             answer => {
                 open.push(node);
-                if let Ok((_, Some(peer))) = answer {
-                    self.on_lineage(peer);
+                if let Ok((address, Some(peer))) = answer
+                    && histories.iter().all(|(known, _)| *known != peer)
+                {
+                    histories.push((peer, address));
                 }
             }
         };
@@ -112,6 +202,9 @@ impl Control {
             self.ask_each(nodes.clone(), Local::Lineage, on_answer),
             self.tell_lineage(nodes, own)
         );
+        for (peer, address) in histories {
+            self.on_lineage(peer, host_of(&address)).await;
+        }
         open
     }
 
@@ -130,4 +223,14 @@ impl Control {
             self.ask_all::<Option<u64>>(nodes, request).await;
         }
     }
+}
+
+/// A caller's port says nothing, so all messages name only the host.
+pub(super) fn host_of(address: &str) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+        .chars()
+        .filter(|it| !it.is_control())
+        .take(HOST_SIZE_MAX)
+        .collect()
 }

@@ -6,7 +6,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `follow` | applies the log, and compares with other nodes when there is no leader |
-//! | `lineage` | stops this node if another history of the cluster continues |
+//! | `lineage` | refuses outsiders, and pauses this node if another history of the cluster continues |
 //! | `set_aside` | keeps the node's state before a recovery or an accepted loss |
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -120,6 +120,8 @@ pub(crate) struct Shared {
     pub(crate) last_backup: AtomicU64,
     /// The bytes that deleting the set-aside data would free.
     pub(crate) set_aside_size: AtomicU64,
+    /// The refused outsiders that were in contact recently.
+    pub(crate) outsider_count: AtomicUsize,
     /// Why the thread has stopped the node.
     pub(crate) exclusion: OnceLock<String>,
 }
@@ -209,6 +211,7 @@ impl ControlThread {
             cleaning: <_>::default(),
             last_backup: last_backup(&catalog).into(),
             set_aside_size: AtomicU64::new(0),
+            outsider_count: AtomicUsize::new(0),
             exclusion: OnceLock::new(),
         });
         let control = Control::new(setup, Arc::clone(&shared), catalog);
@@ -362,6 +365,7 @@ impl Control {
             self.publish(),
             self.warn_of_settings(),
             self.watch_lineage(),
+            self.report_outsiders(),
             self.measure_set_aside(),
             use_log
         );

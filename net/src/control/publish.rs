@@ -64,8 +64,7 @@ impl Control {
         loop {
             let is_member = self.published().nodes.contains_key(&self.me());
             if std::mem::replace(&mut was_member, is_member) && !is_member {
-                let text =
-                    "this node was removed from the cluster; stop it and delete its directory";
+                let text = "this node was removed from the cluster; stop it, and keep its directory until 'ringwood status' reports healthy";
                 self.setup.notices.report(format!("{INFO_LABEL}{text}"));
             }
             self.until(|| key(self.catalog().topology()) != key(&self.published())).await;

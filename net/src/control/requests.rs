@@ -272,9 +272,16 @@ impl Control {
                 return Ok(encode(&*self.catalog()));
             }
             Local::Compare { revision, address, lineage } => {
-                lineage.into_iter().for_each(|it| self.on_lineage(*it));
-                let control = Rc::clone(self);
-                spawn_local(async move { control.pull_if_behind(revision, &address).await });
+                let is_outsider = lineage.as_ref().is_some_and(|it| self.is_known_outsider(it));
+                if let Some(lineage) = lineage {
+                    let control = Rc::clone(self);
+                    let source = caller.address.map_or("another node".into(), |it| it.to_string());
+                    spawn_local(async move { control.on_lineage(*lineage, source).await });
+                }
+                if !is_outsider {
+                    let control = Rc::clone(self);
+                    spawn_local(async move { control.pull_if_behind(revision, &address).await });
+                }
                 return Ok(encode(
                     &self.published().logs.contains_key(&CATALOG).then(|| self.revision()),
                 ));
@@ -286,7 +293,7 @@ impl Control {
                 self.within(self.until(|| self.published().logs.contains_key(&CATALOG))).await?;
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
-            Local::Lineage => return Ok(encode(&self.catalog().lineage())),
+            Local::Lineage => return Ok(encode(&self.own_lineage())),
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {

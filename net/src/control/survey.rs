@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
@@ -140,6 +141,46 @@ impl Control {
         }
     }
 
+    /// Asks at each address of these nodes, because a node and its copy can both answer. Returns the successes.
+    pub(super) async fn ask_every_address<T: Reply>(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        request: Local,
+    ) -> Vec<(NodeId, T)> {
+        let gossiped = self.gossiped_addresses();
+        let mut asking = JoinSet::new();
+        for node in nodes {
+            for address in self.addresses_of(node, &gossiped) {
+                let answer = ask(
+                    self.cluster(),
+                    self.setup.security.dialling().cloned(),
+                    node,
+                    vec![address],
+                    request.clone(),
+                    T::decode,
+                    self.links.clone(),
+                );
+                asking.spawn(async move { (node, answer.await) });
+            }
+        }
+        let answers = asking.join_all().await.into_iter();
+        answers.filter_map(|(node, answer)| Some((node, answer.ok()?.1.take()))).collect()
+    }
+
+    fn gossiped_addresses(&self) -> BTreeMap<NodeId, SocketAddr> {
+        self.setup.shards.members().iter().map(|it| (it.id, it.address)).collect()
+    }
+
+    fn addresses_of(&self, node: NodeId, gossiped: &BTreeMap<NodeId, SocketAddr>) -> Vec<String> {
+        if node == self.me() {
+            return vec![self.own_address()];
+        }
+        let mut addresses = Vec::from_iter(self.setup.addresses.of(&self.catalog(), node));
+        addresses.extend(gossiped.get(&node).map(ToString::to_string));
+        addresses.dedup();
+        addresses
+    }
+
     /// For each node, a future that asks it.
     fn questions(
         &self,
@@ -147,18 +188,12 @@ impl Control {
         request: &Local,
         decode: Decoder,
     ) -> Vec<impl Future<Output = (NodeId, io::Result<(String, AnyReply)>)> + use<>> {
-        let gossiped: BTreeMap<_, _> =
-            self.setup.shards.members().iter().map(|it| (it.id, it.address)).collect();
+        let gossiped = self.gossiped_addresses();
         let is_member = |node: &NodeId| self.catalog().topology().nodes.contains_key(node);
         lock(&self.links.dial_times).retain(|node, _| is_member(node));
         let mut unsent = Vec::new();
         for node in nodes {
-            let mut addresses = Vec::from_iter(self.setup.addresses.of(&self.catalog(), node));
-            addresses.extend(gossiped.get(&node).map(ToString::to_string));
-            addresses.dedup();
-            if node == self.me() {
-                addresses = vec![self.own_address()];
-            }
+            let addresses = self.addresses_of(node, &gossiped);
             let answer = ask(
                 self.cluster(),
                 self.setup.security.dialling().cloned(),

@@ -60,6 +60,7 @@ pub(crate) enum Command {
     Offer(GroupId, Box<Offer>),
     ColdRead(Box<ColdRead>, ColdResult),
     ArchiveAlarms(Vec<String>),
+    OutsiderAlarms(Vec<String>),
     Import(Import, Bytes, ImportReply),
 }
 
@@ -245,6 +246,7 @@ impl EventLoop {
                     self.tell(now, Event::ColdRead(&read, result));
                 }
                 Command::ArchiveAlarms(alarms) => self.tell(now, Event::ArchiveAlarms(alarms)),
+                Command::OutsiderAlarms(alarms) => self.tell(now, Event::OutsiderAlarms(alarms)),
                 Command::Import(request, blocks, reply) => {
                     self.control.imports.push_back(reply);
                     self.tell(now, Event::Import(&request, &blocks));

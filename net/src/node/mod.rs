@@ -16,6 +16,8 @@ pub mod observe;
 pub mod recover;
 #[doc(hidden)]
 pub mod restore;
+#[doc(hidden)]
+pub mod resume;
 mod secure;
 mod start;
 pub(super) mod unpin;

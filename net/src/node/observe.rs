@@ -211,6 +211,13 @@ impl Observer {
         lock(&self.control.healing).len()
     }
 
+    /// The refused outsiders that were in contact recently.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outsider_count(&self) -> usize {
+        self.control.outsider_count.load(Ordering::Relaxed)
+    }
+
     /// The rebuilds and repairs that this node has started by itself.
     #[doc(hidden)]
     #[must_use]

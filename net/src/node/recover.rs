@@ -102,7 +102,15 @@ impl PlannedRecovery {
 
     /// The names of the nodes that would be shut out although they are running.
     pub async fn running_nodes(&self) -> Vec<String> {
-        let is_removed = |id: NodeId| !self.catalog.topology().nodes.contains_key(&id);
+        self.running_among(|id| !self.catalog.topology().nodes.contains_key(&id)).await
+    }
+
+    /// Whether a process answers as this node. The directory is locked, so that process has another one.
+    pub async fn is_copy_of_running_node(&self) -> bool {
+        !self.running_among(|id| id == self.identity.node).await.is_empty()
+    }
+
+    async fn running_among(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<String> {
         let cluster = self.identity.cluster;
         let probe = |voter: Voter| async move {
             let progress = Progress::default();
@@ -117,14 +125,8 @@ impl PlannedRecovery {
             };
             is_running.then_some(voter.name)
         };
-        let probes: JoinSet<_> = self
-            .identity
-            .voters
-            .iter()
-            .filter(|it| is_removed(it.id))
-            .cloned()
-            .map(probe)
-            .collect();
+        let probes: JoinSet<_> =
+            self.identity.voters.iter().filter(|it| is_wanted(it.id)).cloned().map(probe).collect();
         let mut names: Vec<String> = probes.join_all().await.into_iter().flatten().collect();
         names.sort_unstable();
         names

@@ -65,6 +65,7 @@ pub(crate) enum Verb {
     Verify(command::verify::Args),
     Dump(command::dump::Args),
     Recover(command::recover::Args),
+    Resume(command::resume::Args),
     Unpin(command::unpin::Args),
     Sim(command::sim::Args),
     Generate(command::generate::Args),
@@ -75,6 +76,7 @@ pub(crate) enum Verb {
 const INAPPLICABLE: &[(&str, &[&str])] = &[
     ("elect", &["output"]),
     ("recover", &["endpoints", "timeout", "output"]),
+    ("resume", &["endpoints", "timeout", "output"]),
     ("dev", &["endpoints", "timeout", "output"]),
     ("init", &["endpoints", "timeout", "output"]),
     ("serve", &["endpoints", "timeout", "output"]),

@@ -29,6 +29,7 @@ pub(crate) mod profile;
 pub(crate) mod read;
 pub(crate) mod recover;
 pub(crate) mod resolve;
+pub(crate) mod resume;
 pub(crate) mod scrub;
 pub(crate) mod serve;
 mod set_aside;

@@ -29,7 +29,8 @@ use super::verify::damage_table;
 ///   3. Run this command on that directory only, with the other survivors in --keep.
 ///   4. Start that node, then the others. Run 'member add' for new ones, which restores the replicas.
 ///
-/// All other nodes are shut out: they stop as soon as they and the recovered cluster reach each other.
+/// All other nodes are shut out: they pause as soon as they and the recovered cluster reach each other,
+/// unless their cluster has removed this node, or still runs it from another directory.
 /// Each survivor keeps its earlier state in DIR/set-aside, which takes up to 256 MiB per shard. Where that
 /// room is lacking, give --set-aside or --no-set-aside: here for this node, and to 'serve' for the others.
 /// Until the node starts, running this command again replaces the plan.
@@ -77,10 +78,16 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
                       or give up the records with --accept-damage"));
         }
     }
-    let running = planned.running_nodes().await;
+    let (is_copy, running) =
+        tokio::join!(planned.is_copy_of_running_node(), planned.running_nodes());
+    if is_copy {
+        let name = &planned.identity.node_name;
+        return Err(Failure::new(Exit::Refused, format!("{name} is running with another directory, so this one is a copy; nothing was changed"))
+            .fix("rehearse a recovery only on a machine that cannot reach the cluster"));
+    }
     if !running.is_empty() {
         return Err(Failure::new(Exit::Refused, format!("still running, and would be shut out: {}", running.join(", ")))
-            .fix("if a majority is alive, use 'ringwood member replace'; otherwise stop them and name them in --keep"));
+            .fix("if a majority is alive, use 'ringwood member replace'; if this is a rehearsal, use a machine that cannot reach them; otherwise stop them and name them in --keep"));
     }
     planned.set_aside_in(args.set_aside.place());
     let earlier_state = planned.earlier_state().map_err(|error| refusal::of_config(&error))?;

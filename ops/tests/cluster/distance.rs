@@ -90,7 +90,7 @@ fn a_produce_request_waits_as_long_as_it_asks() {
 
 /// These use only local files or a cluster of their own. `bench reads` would take minutes, and needs read leases.
 const SKIPPED: &str = "\
-    dev, serve, profile, verify, inspect, dump, recover, unpin, doctor, sim, generate, help, cert init, \
+    dev, serve, profile, verify, inspect, dump, recover, resume, unpin, doctor, sim, generate, help, cert init, \
     backup list, backup prune, backup verify, backup restore, \
     bench compare, bench failover, bench gossip, bench levers, bench reads, bench report";
 

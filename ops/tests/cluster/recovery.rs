@@ -1,6 +1,7 @@
 //! The documented procedures for recovering from a lost quorum, and for restoring a backup.
 
 mod hurried;
+mod outsiders;
 mod room;
 
 use ringwood_testing::{Fleet, command, eventually, succeed};
@@ -281,7 +282,7 @@ fn a_whole_cluster_is_backed_up_and_restored() {
 }
 
 #[test]
-fn a_second_recovery_of_one_directory_stops_when_a_member_of_the_first_reaches_it() {
+fn a_machine_that_is_left_from_an_undone_recovery_gives_way_to_the_next() {
     let mut fleet = Fleet::start(2, "--logs a --shards 1");
     fleet.await_health();
     fleet.running.clear();
@@ -289,7 +290,7 @@ fn a_second_recovery_of_one_directory_stops_when_a_member_of_the_first_reaches_i
     fleet.serve("n1", "");
     fleet.join("n3", "");
     fleet.change("member add n3");
-    fleet.kill("n1");
+    fleet.running.clear();
     std::fs::rename(fleet.dir("n1"), fleet.dir("first")).unwrap();
     let earlier = hurried::entries(&fleet.dir("first")).remove(0);
     std::fs::rename(earlier, fleet.dir("n1")).unwrap();
@@ -298,5 +299,7 @@ fn a_second_recovery_of_one_directory_stops_when_a_member_of_the_first_reaches_i
     std::thread::sleep(std::time::Duration::from_secs(1));
     fleet.run("recover n1 --yes");
     fleet.serve("n1", "");
-    assert_eq!(fleet.running.get_mut("n1").unwrap().await_exit(), Some(5));
+    fleet.feed("append a", "one\n");
+    fleet.fails(5, "serve n3", "the other recovery continues");
+    fleet.feed("append a", "two\n");
 }

@@ -1,6 +1,7 @@
 //! Which history of a cluster continues.
 
 use super::*;
+use crate::id::Nanos;
 use crate::topology::are_rivals;
 
 /// Recovers on node `me`. With a time, the node starts then.
@@ -60,4 +61,98 @@ fn a_lineage_of_release_0_1_5_is_judged_by_its_start() {
         own.check_lineage(NodeId(2), &serde_json::from_value(peer).unwrap())
     };
     assert_eq!([3, 5].map(verdict), [Err(FollowError::OtherRecovery), Ok(())]);
+}
+
+/// What the node `me` does, if these other nodes answer with its history.
+fn judged(own: &Catalog, me: u64, peer: &Lineage, others: &[u64]) -> Verdict {
+    let asked = own.possible_witnesses(peer);
+    let answering = others.iter().map(|it| NodeId(*it)).filter(|it| asked.contains(it));
+    own.judge(NodeId(me), peer, &answering.chain([NodeId(me)]).collect())
+}
+
+fn refusal(verdict: Verdict) -> Outsider {
+    match verdict {
+        Verdict::Refuse(outsider) => outsider,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+fn serving(state: &Catalog) -> Lineage {
+    state.current_lineage(true).unwrap()
+}
+
+#[test]
+fn a_recovery_counts_only_if_its_author_has_left() {
+    let cluster = Cluster::new(3, 1);
+    let own = cluster.state();
+    let alone = recovered(own, 3, &[], Some(3));
+    let keeping = serving(&recovered(own, 3, &[1, 2], Some(3)));
+    let twice = serving(&recovered(&alone, 3, &[], Some(4)));
+    for peer in [&serving(&alone), &keeping, &twice] {
+        assert_eq!(refusal(judged(own, 1, peer, &[3])).cause, Cause::Copy);
+        assert_eq!(refusal(judged(own, 3, peer, &[])).cause, Cause::Copy);
+    }
+    // A majority without the author may be the old one.
+    assert_eq!(judged(own, 1, &serving(&alone), &[2]), Verdict::Pause(FollowError::ShutOut));
+    assert_eq!(judged(own, 1, &keeping, &[2]), Verdict::Accept);
+    assert_eq!(judged(own, 1, &serving(&recovered(own, 3, &[], None)), &[2]), Verdict::Accept);
+}
+
+#[test]
+fn a_removed_author_is_refused_but_one_that_joined_later_is_not() {
+    let mut cluster = Cluster::new(3, 1);
+    let old = cluster.state().clone();
+    cluster.change(register(4, 4, 4, "")).unwrap();
+    cluster.finish(replace(3, 4));
+    let retired = serving(&recovered(&old, 3, &[1, 2], Some(3)));
+    let outsider = refusal(judged(cluster.state(), 1, &retired, &[]));
+    assert_eq!((outsider.cause, &*outsider.author_name), (Cause::Removed, "n3"));
+    let recovered_since = recovered(cluster.state(), 1, &[], Some(9));
+    assert_eq!(refusal(judged(&recovered_since, 1, &retired, &[])).cause, Cause::Removed);
+
+    let newcomer = serving(&recovered(cluster.state(), 4, &[1], Some(3)));
+    assert_eq!(judged(&old, 1, &newcomer, &[]), Verdict::Accept);
+    assert_eq!(judged(&old, 2, &newcomer, &[]), Verdict::Pause(FollowError::ShutOut));
+}
+
+#[test]
+fn of_two_rivals_the_one_with_more_working_catalog_replicas_continues() {
+    let pause = Verdict::Pause(FollowError::OtherRecovery);
+    let cluster = Cluster::new(5, 1);
+    let early = recovered(cluster.state(), 5, &[], Some(3));
+    let late = recovered(cluster.state(), 1, &[2, 3], Some(4));
+    assert_eq!(judged(&late, 1, &serving(&early), &[2, 3]), pause);
+    assert_eq!(judged(&early, 5, &serving(&late), &[]), Verdict::Accept);
+    let without_quorum = early.current_lineage(false).unwrap();
+    assert_eq!(refusal(judged(&late, 1, &without_quorum, &[])).cause, Cause::Outnumbered);
+
+    let mut grown = late.clone();
+    let log = Arc::make_mut(grown.topology.logs.get_mut(&CATALOG).unwrap());
+    log.voters = [1, 2, 3].map(NodeId).into();
+    assert_eq!(refusal(judged(&grown, 1, &serving(&early), &[2])).cause, Cause::Outnumbered);
+    assert_eq!(judged(&early, 5, &serving(&grown), &[]), pause);
+    assert_eq!(judged(&grown, 1, &serving(&early), &[]), pause);
+
+    // Release 0.1.6 goes by the start alone, so its rival must too.
+    let mut released = serde_json::to_value(serving(&early)).unwrap();
+    released.as_object_mut().unwrap().remove("working_voters").unwrap();
+    assert_eq!(judged(&grown, 1, &serde_json::from_value(released).unwrap(), &[2, 3]), pause);
+
+    // Two copies of one node do not refuse each other.
+    let twin = recovered(cluster.state(), 5, &[], Some(4));
+    assert_eq!(judged(&twin, 5, &serving(&early), &[]), pause);
+}
+
+#[test]
+fn a_copy_is_remembered_beyond_its_alarm_and_hides_no_real_recovery() {
+    let cluster = Cluster::new(3, 1);
+    let own = cluster.state();
+    let copy = serving(&recovered(own, 3, &[], Some(3)));
+    let mut outsiders = Outsiders::default();
+    outsiders.record(Nanos(0), refusal(judged(own, 1, &copy, &[3])), "host".into());
+    let alarms = outsiders.alarms(Nanos(1));
+    assert!(alarms[0].contains("host reports a recovery from a copy of n3"), "{alarms:?}");
+    assert!(outsiders.alarms(Nanos::from_millis(5_000)).is_empty());
+    assert!(outsiders.recall(&copy).is_some());
+    assert_eq!(outsiders.recall(&serving(&recovered(own, 3, &[], Some(4)))), None);
 }

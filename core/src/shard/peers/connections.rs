@@ -166,8 +166,8 @@ impl Peers<'_> {
             "{peer} knows {me} with an earlier data directory (wrong_incarnation), so this one lacks its \
              votes and records; put that directory back, or create a new one with 'ringwood init --join' \
              and run 'ringwood member replace {me} {me}'; if a majority is lost, see 'ringwood recover --help'; \
-             if instead {peer} is left over from a discarded cluster or an earlier restore, stop it and delete \
-             the file 'excluded' here"
+             if instead {peer} is left over from a discarded cluster or an earlier restore, stop it and run \
+             'ringwood resume' on this directory"
         ))
     }
 

@@ -84,6 +84,7 @@ pub(super) struct RequestsState {
     next_read: u64,
     admission: Admission,
     pub(super) archive_alarms: Vec<String>,
+    pub(super) outsider_alarms: Vec<String>,
     /// Tiered logs that have committed a block in this turn, and so may propose their next change.
     committed_tiers: Vec<GroupId>,
     pub(super) votes: Votes,

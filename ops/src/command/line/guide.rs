@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Coordination", "lease elect"),
     ("Run a cluster", "init serve member node leader op cluster gossip"),
     ("Security", "user cert"),
-    ("Back up and repair", "backup scrub verify inspect dump recover unpin"),
+    ("Back up and repair", "backup scrub verify inspect dump recover resume unpin"),
     ("Measure and test", "bench check doctor sim"),
     ("Help", "help bug-report generate"),
 ];

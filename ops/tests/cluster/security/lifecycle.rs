@@ -127,7 +127,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     };
     eventually("n2 serves Kafka clients", n2_answers);
     fleet.change("member remove n2");
-    await_log(&fleet, "n2", "stop it and delete its directory");
+    await_log(&fleet, "n2", "was removed from the cluster;");
     assert!(!n2_answers(), "n2 no longer learns of deleted users");
     eventually("n1 drops its gossip", || {
         let view = fleet.json(&format!("gossip members --endpoints {}", fleet.addresses["n1"]));

@@ -53,6 +53,7 @@ pub(super) struct Scrape {
     pub(super) last_backup: u64,
     pub(super) rack_risks: Arc<Vec<(String, String)>>,
     pub(super) repair_count: u64,
+    pub(super) outsider_count: usize,
     pub(super) healing_wait_count: usize,
     pub(super) lacks_revocations: bool,
     pub(super) revoked_count: usize,
@@ -199,6 +200,7 @@ impl Scrape {
         out.table(Gauge, "log_rack_risk", "1 for the first of them, with that rack.", ["log", "rack"], &Vec::from_iter(risks))?;
         out.counter("automatic_changes", "Rebuilds, repairs and cancellations that this node has started by itself.", self.repair_count)?;
         out.gauge("healing_waits", "The things that healing waits for, if this node leads the catalog.", self.healing_wait_count)?;
+        out.gauge("refused_outsiders", "Recoveries of copies or retired nodes that this node has refused in the last 5 s.", self.outsider_count)?;
         out.gauge("catalog_revision", "The catalog revision that the node has applied.", topology.revision)?;
         if let Some(has_leader) = self.shards().find_map(|it| it.catalog_has_leader) {
             out.gauge("catalog_has_leader", "Whether the node's catalog replica knows a leader.", u64::from(has_leader))?;
@@ -510,6 +512,7 @@ mod tests {
             last_backup: 0,
             rack_risks: Arc::new(vec![Default::default(); 10_000]),
             repair_count: 0,
+            outsider_count: 0,
             healing_wait_count: 0,
             lacks_revocations: false,
         };

@@ -209,6 +209,7 @@ async fn metrics(
         last_backup: context.observer.last_backup(),
         rack_risks: context.observer.rack_risks(),
         repair_count: context.observer.repair_count(),
+        outsider_count: context.observer.outsider_count(),
         healing_wait_count: context.observer.healing_wait_count(),
         kafka: context.kafka.clone(),
         lacks_revocations: context.security.lacks_revocations(),
