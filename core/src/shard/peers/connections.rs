@@ -167,7 +167,7 @@ impl Peers<'_> {
              votes and records; put that directory back, or create a new one with 'ringwood init --join' \
              and run 'ringwood member replace {me} {me}'; if a majority is lost, see 'ringwood recover --help'; \
              if instead {peer} is left over from a discarded cluster or an earlier restore, stop it and run \
-             'ringwood resume' on this directory"
+             'ringwood resume' on this directory, which deletes its file 'excluded'"
         ))
     }
 
