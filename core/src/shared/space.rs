@@ -403,11 +403,10 @@ impl SharedFiles {
         if let Some(spans) = self.live_spans(disk, file)? {
             let space = &mut lock(&self.state).space;
             let counts = space.files[&file];
-            space.emptying = (counts.dead_size() > counts.used_size() / part).then(|| Emptying {
-                file,
-                spans,
-                copied_size: 0,
-            });
+            space.emptying = None;
+            if counts.dead_size() > counts.used_size() / part {
+                space.emptying = Some(Emptying { file, spans, copied_size: 0 });
+            }
         }
         Ok(())
     }

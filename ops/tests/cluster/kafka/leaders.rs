@@ -125,8 +125,9 @@ fn replies_name_the_new_leader(racks: &Racks) {
     let hint = &response.responses[0].partition_responses[0].current_leader;
     assert_eq!((hint.leader_id, hint.leader_epoch), (leader, epoch));
     assert_eq!(response.node_endpoints[0].port, endpoint.port);
-    // One that stays is served.
-    assert_eq!(send(10, 1).responses[0].partition_responses[0].base_offset, 1);
+    // One that stays is served: first its retry, and then its next batch.
+    let offsets = [0, 1].map(|it| send(10, it).responses[0].partition_responses[0].base_offset);
+    assert_eq!(offsets, [0, 1]);
     racks.transfer("n1");
 }
 
