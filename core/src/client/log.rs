@@ -113,10 +113,12 @@ impl Log {
         if let Some(connection) = connection {
             self.producer.retarget(connection);
             self.requests.retarget(connection);
-            self.producer.send(now, connection, cx.rpc, cx.effects);
-            if !self.direct.is_idle() {
-                self.direct.abandon_attempts(|other| other != connection);
-                self.direct.send(now, connection, cx.rpc, cx.effects);
+            if self.relayed.held_until.is_none() {
+                self.producer.send(now, connection, cx.rpc, cx.effects);
+                if !self.direct.is_idle() {
+                    self.direct.abandon_attempts(|other| other != connection);
+                    self.direct.send(now, connection, cx.rpc, cx.effects);
+                }
             }
         } else if let Some(leader) = leader {
             cx.session.want(now, leader, shard, cx.effects);
@@ -142,6 +144,7 @@ impl Log {
         }
         next = earlier(next, self.producer.expires_at(cx.append_timeout));
         next = earlier(next, self.producer.resumes_at(now));
+        next = earlier(next, self.relayed.held_until);
         next = earlier(next, self.direct.next_timer(now, cx.append_timeout));
         earlier(next, self.requests.next_timer(now)).filter(|_| !self.is_idle())
     }

@@ -5,13 +5,15 @@
 //! refuses such a request. A listener also forwards batches, so each relayed append has a [`Reach`]:
 //!
 //! ```text
-//!               the connection closes,                the producer is told
-//!               or this process pauses                that the batch failed
-//!   AnyLeader ─────────────────────────▶ OwnNode ─────────────────────────▶ Nowhere
+//!             this process pauses             the connection closes,          the producer is told
+//!           ──────────────────────▶           or no probe succeeds            that the batch failed
+//! AnyLeader                         Unconfirmed ──────────────────▶ OwnNode ──────────────────────▶ Nowhere
+//!           ◀──────────────────────
+//!              a probe succeeds
 //! ```
 //!
-//! The reach only narrows. The client ends an append that it would have to send beyond its reach. An attempt that
-//! is already in flight runs its course, so the appends behind it are not disturbed.
+//! An event can skip states to the right. The client ends an append that it would have to send beyond its reach. An
+//! attempt that is already in flight runs its course, so the appends behind it are not disturbed.
 //!
 //! [`Presence`] gives a batch its first reach. [`ReplyOrder`] and [`compare_records`] decide whether a batch may be
 //! acknowledged.
@@ -30,7 +32,9 @@ pub const PRODUCER_TIMEOUT_MIN: Nanos = Nanos::from_millis(1_000);
 pub enum Reach {
     /// Its producer waits for it.
     AnyLeader,
-    /// Its producer may have left. As in Kafka, it is stored only if the listener's own node leads.
+    /// Its producer may have left unnoticed. It goes to another node only after a probe, and waits until then.
+    Unconfirmed,
+    /// Its producer has left. As in Kafka, it is stored only if the listener's own node leads.
     OwnNode,
     /// It is not sent again.
     Nowhere,
@@ -43,15 +47,22 @@ pub struct Relay {
     pub sender: u64,
     /// False for `acks=0`. Such a producer never gives up, and may close its connection at once.
     pub expects_reply: bool,
-    /// When the producer was last known to be connected. A pause of this process after that time narrows the reach.
+    /// When the producer was last known to be connected. A pause of this process after that time calls for a probe.
     pub heard_at: Nanos,
     /// Where the append may be sent.
     pub reach: Reach,
 }
 
-/// An event that narrows the reach of a sender's appends.
+/// An event that changes the reach of a sender's appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Abandonment {
+pub enum SenderEvent {
+    /// A probe has shown that the sender is still connected.
+    Confirmed {
+        /// The number of its connection.
+        sender: u64,
+        /// When the probe succeeded.
+        at: Nanos,
+    },
     /// The sender's connection has closed.
     Closed {
         /// The number of that connection.
@@ -68,26 +79,44 @@ pub enum Abandonment {
 
 impl Relay {
     /// Applies an event to an append for `log`.
-    pub fn abandon(&mut self, log: GroupId, event: Abandonment) {
+    pub fn apply(&mut self, log: GroupId, event: SenderEvent) {
         match event {
-            Abandonment::Closed { sender } if sender == self.sender => self.keep_on_own_node(),
-            Abandonment::Failed { sender, group } if sender == self.sender && group == log => {
+            SenderEvent::Confirmed { sender, at } if sender == self.sender => {
+                self.heard_at = at;
+                if self.reach == Reach::Unconfirmed {
+                    self.reach = Reach::AnyLeader;
+                }
+            }
+            SenderEvent::Closed { sender } if sender == self.sender => self.narrow(Reach::OwnNode),
+            SenderEvent::Failed { sender, group } if sender == self.sender && group == log => {
                 self.reach = Reach::Nowhere;
             }
             _ => {}
         }
     }
 
-    /// The process was paused, and has run again since `resumed_at`.
+    /// Whether its producer may have left during a pause of this process that ended at `resumed_at`.
+    #[must_use]
+    pub fn predates_pause(&self, resumed_at: Nanos) -> bool {
+        self.expects_reply && self.heard_at.after(PRODUCER_TIMEOUT_MIN) < resumed_at
+    }
+
     pub(super) fn on_pause(&mut self, resumed_at: Nanos) {
-        if self.heard_at.after(PRODUCER_TIMEOUT_MIN) < resumed_at {
-            self.keep_on_own_node();
+        if self.predates_pause(resumed_at) {
+            self.narrow(Reach::Unconfirmed);
         }
     }
 
-    fn keep_on_own_node(&mut self) {
+    /// No probe has succeeded in time.
+    pub(super) fn on_probe_overdue(&mut self) {
+        if self.reach == Reach::Unconfirmed {
+            self.reach = Reach::OwnNode;
+        }
+    }
+
+    fn narrow(&mut self, reach: Reach) {
         if self.expects_reply && !bugs::is_on(Bug::AbandonedBatchForwarded) {
-            self.reach = self.reach.max(Reach::OwnNode);
+            self.reach = self.reach.max(reach);
         }
     }
 }
@@ -127,12 +156,12 @@ impl PauseWatch {
     }
 }
 
-/// Since when, and in which term, the listener's own node has led a log.
+/// The listener's own node as the leader of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnLeadership {
-    /// When the node was elected.
-    pub since: Nanos,
-    /// The term of that election.
+    /// When the node last lost an earlier leadership of the log; 0 if it never has.
+    pub lost_at: Nanos,
+    /// The term in which it leads.
     pub term: Term,
 }
 
@@ -200,7 +229,7 @@ impl Presence {
         // Another leader may then have stored the producer's later records.
         let may_be_overtaken = self
             .silent_since
-            .is_some_and(|silent_since| leadership.is_none_or(|own| own.since > silent_since));
+            .is_some_and(|silent_since| leadership.is_none_or(|own| own.lost_at > silent_since));
         match (is_closed, may_be_overtaken) {
             (false, false) => Admission::Submit(Reach::AnyLeader),
             (false, true) => Admission::Probe,

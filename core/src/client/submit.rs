@@ -1,7 +1,7 @@
 //! Starts and cancels the requests to a log, with the options that [`Input`](super::Input) lacks.
 
 use super::records::Waiting;
-use super::relay::{Abandonment, PauseWatch};
+use super::relay::{PauseWatch, SenderEvent};
 use super::requests::RequestKind;
 use super::{Client, Effects, FetchRequest, Isolation, Options, Records};
 use crate::frame::v2::append::Operation;
@@ -25,9 +25,7 @@ impl Client {
         let stops_on_failure = self.stops_on_failure;
         if let Some(relay) = &mut waiting.relay {
             self.notice_pause(now);
-            if let Some(pauses) = &self.pauses {
-                relay.on_pause(pauses.resumed_at());
-            }
+            relay.on_pause(self.resumed_at());
             self.log(group).on_relayed(relay, own_term);
         }
         let log = self.log(group);
@@ -90,35 +88,44 @@ impl Client {
         self.pauses = Some(PauseWatch::new(now));
     }
 
+    /// When the latest pause of the process ended; 0 if there was none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resumed_at(&self) -> Nanos {
+        self.pauses.as_ref().map_or(Nanos(0), PauseWatch::resumed_at)
+    }
+
     /// Call it before anything is sent.
     pub(super) fn notice_pause(&mut self, now: Nanos) {
         if self.pauses.as_mut().is_some_and(|pauses| pauses.on_awake(now)) {
             for log in self.logs.values_mut().filter(|log| !log.is_idle()) {
-                log.narrow(|relay| relay.on_pause(now));
+                log.change_relays(|relay| relay.on_pause(now));
             }
         }
     }
 
-    /// Narrows the reach of one sender's [relayed appends](super::relay).
+    /// Changes the reach of one sender's [relayed appends](super::relay).
     ///
-    /// If one of them is in flight to another node, that connection is closed once it has been silent for
+    /// If one whose reach narrows is in flight to another node, that connection is closed once it has been silent for
     /// `silence_max`, because the attempt could otherwise arrive much later.
     #[doc(hidden)]
-    pub fn abandon(
+    pub fn on_sender_event(
         &mut self,
         now: Nanos,
-        event: Abandonment,
+        event: SenderEvent,
         silence_max: Nanos,
         effects: &mut Effects,
     ) {
         let mut groups = match event {
-            Abandonment::Failed { group, .. } => vec![group],
-            Abandonment::Closed { .. } => self.logs.keys().copied().collect(),
+            SenderEvent::Failed { group, .. } => vec![group],
+            SenderEvent::Closed { .. } | SenderEvent::Confirmed { .. } => {
+                self.logs.keys().copied().collect()
+            }
         };
         groups.retain(|group| self.logs.get(group).is_some_and(|log| !log.is_idle()));
         groups.sort_unstable();
         for group in groups {
-            for connection in self.log(group).narrow(|relay| relay.abandon(group, event)) {
+            for connection in self.log(group).change_relays(|relay| relay.apply(group, event)) {
                 if self.session.node_of(connection) != self.session.preferred {
                     self.rpc.limit_silence(connection, silence_max);
                 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ringwood_core::client::relay::Abandonment;
+use ringwood_core::client::relay::SenderEvent;
 use ringwood_core::client::{
     AppendError, AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input,
     Isolation, LinkFault, Options, Outcome, Records,
@@ -74,8 +74,8 @@ impl Remote {
         remote
     }
 
-    pub(crate) fn abandon(&mut self, now: Nanos, event: Abandonment, silence_max: Nanos) {
-        self.client.abandon(now, event, silence_max, &mut self.effects);
+    pub(crate) fn abandon(&mut self, now: Nanos, event: SenderEvent, silence_max: Nanos) {
+        self.client.on_sender_event(now, event, silence_max, &mut self.effects);
     }
 
     pub(crate) fn submit(

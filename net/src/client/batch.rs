@@ -2,11 +2,12 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringwood_core::client::relay::{Abandonment, PRODUCER_TIMEOUT_MIN, Relay};
+use ringwood_core::client::relay::{PRODUCER_TIMEOUT_MIN, Relay, SenderEvent};
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{Nanos, Term};
@@ -62,6 +63,14 @@ impl Batch {
     pub fn relayed(mut self, relay: Relay, own_term: Term) -> Self {
         self.options.relay = Some(relay);
         self.options.own_term = own_term;
+        self
+    }
+
+    /// With [`encoded`](Self::encoded): the batch is stored although its producer's newest one, at this offset, has
+    /// the same sequence. It needs feature level 6.
+    #[doc(hidden)]
+    pub fn reusing(mut self, offset: u64) -> Self {
+        self.options.conditions.reuses = Some(offset);
         self
     }
 
@@ -231,10 +240,17 @@ impl Client {
         super::nanos(self.with_distance(Duration::from_nanos(PRODUCER_TIMEOUT_MIN.0)))
     }
 
-    /// Narrows the reach of the [relayed](Batch::relayed) batches that one sender has queued so far.
+    /// When the latest pause of the process ended, as far as the client has noticed; 0 if there was none.
     #[doc(hidden)]
-    pub fn abandon(&self, event: Abandonment) {
-        self.shared().command(Command::Abandon { event, silence_max: self.producer_timeout() });
+    #[must_use]
+    pub fn resumed_at(&self) -> Nanos {
+        Nanos(self.shared().resumed_at.load(Ordering::Relaxed))
+    }
+
+    /// Changes the reach of the [relayed](Batch::relayed) batches that one sender has queued so far.
+    #[doc(hidden)]
+    pub fn on_sender_event(&self, event: SenderEvent) {
+        self.shared().command(Command::Sender { event, silence_max: self.producer_timeout() });
     }
 
     /// The sequence that the log's leader expects next from a producer in this epoch.

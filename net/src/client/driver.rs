@@ -160,11 +160,11 @@ impl Driver {
                     }
                     continue;
                 }
-                Command::Abandon { event, silence_max } => {
+                Command::Sender { event, silence_max } => {
                     for queue in self.queues.iter().chain(self.blocked.values()) {
-                        queue.abandon(event);
+                        queue.on_sender_event(event);
                     }
-                    self.core.abandon(clock::now(), event, silence_max, &mut self.effects);
+                    self.core.on_sender_event(clock::now(), event, silence_max, &mut self.effects);
                     continue;
                 }
                 // Readers that take turns would otherwise keep the task alive.
@@ -479,6 +479,7 @@ impl Driver {
 
     /// Ends a poll. While a reply is due, it arranges the next one.
     fn pause(&mut self, now: Nanos, has_worked: bool, cx: &mut Context<'_>) {
+        self.shared.resumed_at.store(self.core.resumed_at().0, Ordering::Relaxed);
         let idle_at = self.idle_at.take();
         if !self.polling.yields(now) {
             return;

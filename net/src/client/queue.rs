@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use ringwood_core::client::relay::Abandonment;
+use ringwood_core::client::relay::SenderEvent;
 use ringwood_core::client::{
     AGE_SPREAD_MAX, Cluster, FetchRequest, FetchedBlocks, NodeReport, Outcome, Records,
     SEALED_SIZE_SOFT_MAX, Wish,
@@ -180,10 +180,10 @@ impl LogQueue {
     }
 
     /// Applies an event to the batches that the driver has not taken yet.
-    pub(super) fn abandon(&self, event: Abandonment) {
+    pub(super) fn on_sender_event(&self, event: SenderEvent) {
         for batch in &mut lock(&self.batches).list {
             if let Some(relay) = &mut batch.options.relay {
-                relay.abandon(self.group, event);
+                relay.apply(self.group, event);
             }
         }
     }
@@ -250,9 +250,9 @@ pub(super) enum Command {
         group: Option<GroupId>,
         token: u64,
     },
-    /// Narrow the reach of one sender's relayed appends.
-    Abandon {
-        event: Abandonment,
+    /// Change the reach of one sender's relayed appends.
+    Sender {
+        event: SenderEvent,
         silence_max: Nanos,
     },
     /// Fetch metadata of at least this revision.
@@ -320,6 +320,7 @@ pub(super) struct Shared {
     /// The connections that have ended. Their nodes may have restarted.
     pub(super) closed_count: AtomicU64,
     pub(super) polled_ns: AtomicU64,
+    pub(super) resumed_at: AtomicU64,
     /// The relayed appends that have ended beyond their reach.
     pub(super) abandoned_count: Arc<AtomicU64>,
     /// The longest round trip between two nodes.
@@ -352,6 +353,7 @@ impl Shared {
             revision: watch::Sender::default(),
             closed_count: AtomicU64::new(0),
             polled_ns: AtomicU64::new(0),
+            resumed_at: AtomicU64::new(0),
             abandoned_count: Arc::default(),
             round_trip_ns: AtomicU64::new(0),
             inbox: Mutex::default(),

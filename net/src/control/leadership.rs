@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use ringwood_core::client::relay::OwnLeadership;
-use ringwood_core::id::{GroupId, Term};
+use ringwood_core::id::{GroupId, Nanos, Term};
 use tokio::sync::watch;
 
 use crate::clock;
@@ -27,9 +27,14 @@ pub struct Leadership {
 
 type Led = BTreeMap<GroupId, (String, OwnLeadership)>;
 
-/// The logs that this node leads. `None` once it has stopped.
+/// The logs that this node leads.
 #[derive(Debug)]
-pub(crate) struct Leaderships(Mutex<Option<watch::Sender<Led>>>);
+pub(crate) struct Leaderships {
+    /// `None` once the node has stopped.
+    led: Mutex<Option<watch::Sender<Led>>>,
+    /// When this node last lost each log.
+    lost_at: Mutex<BTreeMap<GroupId, Nanos>>,
+}
 
 /// A subscription from [`Node::watch_leadership`](crate::Node::watch_leadership). A slow subscriber
 /// never delays the node. It may skip terms, but not the latest state.
@@ -41,7 +46,7 @@ pub struct LeadershipWatch {
 
 impl Default for Leaderships {
     fn default() -> Self {
-        Self(Mutex::new(Some(watch::Sender::default())))
+        Self { led: Mutex::new(Some(watch::Sender::default())), lost_at: Mutex::default() }
     }
 }
 
@@ -54,41 +59,48 @@ impl Leaderships {
         term: Term,
         is_leader: bool,
     ) {
-        if let Some(sender) = &*lock(&self.0) {
+        if let Some(sender) = &*lock(&self.led) {
             sender.send_modify(|led| {
-                let before = led.remove(&group).map(|(_, own)| own);
-                if is_leader && let Some(name) = name {
-                    let continued = before.filter(|own| own.term == term);
-                    let own = continued.unwrap_or(OwnLeadership { since: clock::now(), term });
-                    led.insert(group, (name, own));
+                let mut losses = lock(&self.lost_at);
+                let before = led.remove(&group);
+                let Some(name) = name else {
+                    losses.remove(&group);
+                    return;
+                };
+                if before.is_some_and(|(_, own)| !is_leader || own.term != term) {
+                    losses.insert(group, clock::now());
+                }
+                if is_leader {
+                    let lost_at = losses.get(&group).copied().unwrap_or_default();
+                    led.insert(group, (name, OwnLeadership { lost_at, term }));
                 }
             });
         }
     }
 
     pub(super) fn close(&self) {
-        if let Some(sender) = lock(&self.0).take() {
+        if let Some(sender) = lock(&self.led).take() {
             sender.send_modify(Led::clear);
         }
     }
 
     pub(crate) fn includes(&self, log: &str) -> bool {
-        let sender = lock(&self.0);
+        let sender = lock(&self.led);
         sender.as_ref().is_some_and(|led| led.borrow().values().any(|(name, _)| name == log))
     }
 
     pub(super) fn leads(&self, group: GroupId) -> bool {
-        lock(&self.0).as_ref().is_some_and(|led| led.borrow().contains_key(&group))
+        lock(&self.led).as_ref().is_some_and(|led| led.borrow().contains_key(&group))
     }
 
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
-        let sender = lock(&self.0);
+        let sender = lock(&self.led);
         sender.as_ref().map_or_else(BTreeSet::new, |led| led.borrow().keys().copied().collect())
     }
 
     pub(crate) fn watch(&self) -> LeadershipWatch {
         LeadershipWatch {
-            current: lock(&self.0).clone().unwrap_or_default().subscribe(),
+            current: lock(&self.led).clone().unwrap_or_default().subscribe(),
             reported: Led::new(),
         }
     }
@@ -102,7 +114,7 @@ impl LeadershipWatch {
         self.current.borrow().values().any(|(name, _)| name == log)
     }
 
-    /// Since when the node has led a log, if it does now.
+    /// `None` unless the node leads the log now.
     #[doc(hidden)]
     #[must_use]
     pub fn of(&self, log: GroupId) -> Option<OwnLeadership> {

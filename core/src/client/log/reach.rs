@@ -7,6 +7,9 @@ use crate::client::retry::RoleReport;
 use crate::client::sealed::Submission;
 use crate::id::{ConnectionId, Nanos, Term};
 
+/// How long unconfirmed appends wait for their probes. The appends behind them wait too, to keep their order.
+const HOLD_TIME_MAX: Nanos = Nanos::from_millis(2_000);
+
 /// What a log knows about its relayed appends as a whole.
 #[derive(Debug, Default)]
 pub(super) struct Relayed {
@@ -14,6 +17,8 @@ pub(super) struct Relayed {
     pub(super) has_narrowed: bool,
     /// The highest term in which the client's own node has been seen to lead.
     own_term: Term,
+    /// While unconfirmed appends hold up the log: when they are given up.
+    pub(super) held_until: Option<Nanos>,
 }
 
 impl Log {
@@ -27,15 +32,18 @@ impl Log {
         self.relayed.has_narrowed |= relay.reach != Reach::AnyLeader;
     }
 
-    /// Applies `narrow` to all relayed appends. Returns the connections on which those that it changed are in flight.
-    pub(in crate::client) fn narrow(&mut self, narrow: impl Fn(&mut Relay)) -> Vec<ConnectionId> {
+    /// Applies `change` to all relayed appends. Returns the connections on which the narrowed ones are in flight.
+    pub(in crate::client) fn change_relays(
+        &mut self,
+        change: impl Fn(&mut Relay),
+    ) -> Vec<ConnectionId> {
         let mut connections = Vec::new();
         for Submission { waiting, connection } in self.submissions() {
             if let Some(relay) = &mut waiting.relay {
                 let reach = relay.reach;
-                narrow(relay);
-                assert!(relay.reach >= reach, "a reach only narrows");
-                if relay.reach != reach {
+                change(relay);
+                assert!(relay.reach >= reach || reach == Reach::Unconfirmed, "only a doubt ends");
+                if relay.reach > reach {
                     connections.extend(connection);
                 }
             }
@@ -44,7 +52,7 @@ impl Log {
         connections
     }
 
-    /// Ends the appends that the log's presumed leader must not get.
+    /// Ends the appends that the log's presumed leader must not get, and holds those that it may not get yet.
     pub(super) fn end_beyond_reach(&mut self, now: Nanos, cx: &mut Context<'_>) {
         let own_node = cx.session.preferred;
         // The route learns of an election only from a reply, and a barred append would never get one.
@@ -59,13 +67,23 @@ impl Log {
             self.producer.retarget(connection);
             self.direct.abandon_attempts(|other| other != connection);
         }
+        if self.relayed.held_until.is_some_and(|until| until <= now) {
+            self.change_relays(Relay::on_probe_overdue);
+        }
+        let is_forwarded = leader.is_some() && leader != own_node;
         let is_barred = |waiting: &Waiting| match reach_of(waiting) {
-            Reach::AnyLeader => false,
-            Reach::OwnNode => leader.is_some() && leader != own_node,
+            Reach::AnyLeader | Reach::Unconfirmed => false,
+            Reach::OwnNode => is_forwarded,
             Reach::Nowhere => true,
         };
         self.producer.end_barred(is_barred, cx.effects);
         self.direct.end_barred(is_barred, cx.effects);
+        let awaits_probe = self.submissions().any(|it| reach_of(it.waiting) == Reach::Unconfirmed);
+        if is_forwarded && awaits_probe {
+            self.relayed.held_until.get_or_insert(now.after(HOLD_TIME_MAX));
+        } else {
+            self.relayed.held_until = None;
+        }
         let has_narrowed = self.submissions().any(|it| reach_of(it.waiting) != Reach::AnyLeader);
         self.relayed.has_narrowed = has_narrowed;
     }

@@ -6,8 +6,8 @@ fn ms(millis: u64) -> Nanos {
     Nanos::from_millis(millis)
 }
 
-fn elected_at(millis: u64) -> Option<OwnLeadership> {
-    Some(OwnLeadership { since: ms(millis), term: Term(1) })
+fn regained_after(millis: u64) -> Option<OwnLeadership> {
+    Some(OwnLeadership { lost_at: ms(millis), term: Term(1) })
 }
 
 /// A connection that was accepted at 1 s, and has had requests at these times.
@@ -28,14 +28,14 @@ fn a_batch_after_a_silence_needs_an_unbroken_leadership_or_a_connected_producer(
     for (presence, is_closed, leadership, expected) in [
         (steady, false, None, Submit(Reach::AnyLeader)),
         (steady, true, None, Submit(Reach::OwnNode)),
-        (steady, true, elected_at(2_500), Submit(Reach::OwnNode)),
-        (silent, false, elected_at(1_000), Submit(Reach::AnyLeader)),
-        (silent, true, elected_at(1_000), Submit(Reach::OwnNode)),
+        (steady, true, regained_after(2_500), Submit(Reach::OwnNode)),
+        (silent, false, regained_after(1_000), Submit(Reach::AnyLeader)),
+        (silent, true, regained_after(1_000), Submit(Reach::OwnNode)),
         (silent, false, None, Probe),
         (silent, true, None, Submit(Reach::Nowhere)),
         // Balancing has returned the log to this node.
-        (silent, false, elected_at(1_001), Probe),
-        (silent, true, elected_at(1_001), Submit(Reach::Nowhere)),
+        (silent, false, regained_after(1_001), Probe),
+        (silent, true, regained_after(1_001), Submit(Reach::Nowhere)),
     ] {
         let admission = presence.admit(is_closed, leadership);
         assert_eq!(admission, expected, "{presence:?} {is_closed} {leadership:?}");
@@ -54,19 +54,24 @@ fn only_bytes_that_were_written_after_the_latest_request_end_the_doubt() {
 }
 
 #[test]
-fn an_event_narrows_only_the_appends_of_its_sender_and_log() {
+fn an_event_changes_only_the_appends_of_its_sender_and_log() {
     let (log, other_log) = (GroupId(1), GroupId(2));
+    let confirmed = |sender| SenderEvent::Confirmed { sender, at: ms(1) };
     for (expects_reply, before, event, after) in [
-        (true, Reach::AnyLeader, Abandonment::Closed { sender: 7 }, Reach::OwnNode),
-        (true, Reach::Nowhere, Abandonment::Closed { sender: 7 }, Reach::Nowhere),
-        (true, Reach::AnyLeader, Abandonment::Closed { sender: 8 }, Reach::AnyLeader),
-        (false, Reach::AnyLeader, Abandonment::Closed { sender: 7 }, Reach::AnyLeader),
-        (false, Reach::AnyLeader, Abandonment::Failed { sender: 7, group: log }, Reach::Nowhere),
-        (true, Reach::OwnNode, Abandonment::Failed { sender: 8, group: log }, Reach::OwnNode),
-        (true, Reach::OwnNode, Abandonment::Failed { sender: 7, group: other_log }, Reach::OwnNode),
+        (true, Reach::AnyLeader, SenderEvent::Closed { sender: 7 }, Reach::OwnNode),
+        (true, Reach::Unconfirmed, SenderEvent::Closed { sender: 7 }, Reach::OwnNode),
+        (true, Reach::Unconfirmed, confirmed(7), Reach::AnyLeader),
+        (true, Reach::Unconfirmed, confirmed(8), Reach::Unconfirmed),
+        (true, Reach::OwnNode, confirmed(7), Reach::OwnNode),
+        (true, Reach::Nowhere, SenderEvent::Closed { sender: 7 }, Reach::Nowhere),
+        (true, Reach::AnyLeader, SenderEvent::Closed { sender: 8 }, Reach::AnyLeader),
+        (false, Reach::AnyLeader, SenderEvent::Closed { sender: 7 }, Reach::AnyLeader),
+        (false, Reach::AnyLeader, SenderEvent::Failed { sender: 7, group: log }, Reach::Nowhere),
+        (true, Reach::OwnNode, SenderEvent::Failed { sender: 8, group: log }, Reach::OwnNode),
+        (true, Reach::OwnNode, SenderEvent::Failed { sender: 7, group: other_log }, Reach::OwnNode),
     ] {
         let mut relay = Relay { sender: 7, expects_reply, heard_at: Nanos(0), reach: before };
-        relay.abandon(log, event);
+        relay.apply(log, event);
         assert_eq!(relay.reach, after, "{expects_reply} {before:?} {event:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Relayed appends stay within their reach, and their end disturbs no other append.
 
 use super::*;
-use crate::client::relay::{Abandonment, Reach, Relay};
+use crate::client::relay::{Reach, Relay, SenderEvent};
 use crate::id::Term;
 
 const SILENCE_MAX: Nanos = Nanos::from_millis(1_000);
@@ -33,8 +33,8 @@ impl Harness {
         self.relay_with(token, |_, _| {});
     }
 
-    fn abandon(&mut self, event: Abandonment, silence_max: Nanos) {
-        self.client.abandon(self.now, event, silence_max, &mut self.effects);
+    fn tell(&mut self, event: SenderEvent, silence_max: Nanos) {
+        self.client.on_sender_event(self.now, event, silence_max, &mut self.effects);
         self.drain();
     }
 }
@@ -62,7 +62,7 @@ fn an_attempt_in_flight_runs_its_course() {
     let (mut harness, a) = Harness::listener(C);
     harness.relay(1);
     harness.relay(2);
-    harness.abandon(Abandonment::Failed { sender: 1, group: GROUP }, SILENCE_MAX);
+    harness.tell(SenderEvent::Failed { sender: 1, group: GROUP }, SILENCE_MAX);
     for token in [1, 2] {
         let (_, append) = harness.take_append();
         harness.reply(a, &committed(append.request, token, 1));
@@ -79,7 +79,7 @@ fn the_appends_behind_a_refused_one_continue_in_a_new_epoch() {
     let (mut harness, a) = Harness::listener(A);
     harness.relay(1);
     harness.relay(2);
-    harness.abandon(Abandonment::Closed { sender: 1 }, SILENCE_MAX);
+    harness.tell(SenderEvent::Closed { sender: 1 }, SILENCE_MAX);
     for _ in 0..2 {
         let (_, append) = harness.take_append();
         harness.reply(a, &refused(append.request, Reason::NotLeader, 2, Some(B)));
@@ -98,7 +98,7 @@ fn the_appends_behind_an_uncertain_one_are_retried_as_before() {
     harness.relay(1);
     harness.relay(2);
     harness.sent.clear();
-    harness.abandon(Abandonment::Closed { sender: 1 }, SILENCE_MAX);
+    harness.tell(SenderEvent::Closed { sender: 1 }, SILENCE_MAX);
     harness.close(a);
     let b = harness.fail_over_to_b();
     let (_, append) = harness.take_append();
@@ -120,7 +120,7 @@ fn only_a_silent_connection_that_carries_an_abandoned_append_to_another_node_is_
         let (mut harness, a) = Harness::listener(own_node);
         harness.relay(1);
         harness.pass(ms(500));
-        harness.abandon(Abandonment::Failed { sender, group: GROUP }, silence_max);
+        harness.tell(SenderEvent::Failed { sender, group: GROUP }, silence_max);
         assert!(harness.closed.is_empty());
         harness.pass(ms(1_000));
         assert_eq!(harness.closed.contains(&a), is_closed, "{own_node} {sender} {silence_max:?}");
@@ -128,9 +128,9 @@ fn only_a_silent_connection_that_carries_an_abandoned_append_to_another_node_is_
     }
 }
 
-#[test]
-fn a_pause_keeps_the_earlier_batches_from_other_nodes() {
-    let (mut harness, a) = Harness::listener(C);
+/// The listener has had one batch in flight during a pause, and has read one more after it.
+fn after_pause(own_node: NodeId) -> Harness {
+    let (mut harness, a) = Harness::listener(own_node);
     let before_pause = harness.now;
     // Idle time is no pause.
     harness.pass(ms(3_000));
@@ -140,8 +140,40 @@ fn a_pause_keeps_the_earlier_batches_from_other_nodes() {
     harness.now = harness.now.after(ms(1_300));
     harness.reply(a, &refused(append.request, Reason::Overloaded, 1, None));
     harness.relay_with(2, |relay, _| relay.heard_at = before_pause);
-    harness.relay_with(3, |relay, _| (relay.heard_at, relay.expects_reply) = (before_pause, false));
-    harness.relay(4);
-    let outcomes = [1, 2, 3, 4].map(|token| harness.outcome_of(token));
-    assert_eq!(outcomes, [NOT_FORWARDED, NOT_FORWARDED, None, None]);
+    harness.relay(3);
+    harness.pass(ms(10));
+    harness
+}
+
+#[test]
+fn after_a_pause_a_batch_is_forwarded_only_once_its_producer_is_confirmed() {
+    assert_eq!(after_pause(A).take_append().1.sequence, 0);
+
+    let mut harness = after_pause(C);
+    for sender in [1, 2] {
+        assert!(harness.sent.is_empty());
+        harness.tell(SenderEvent::Confirmed { sender, at: harness.now }, SILENCE_MAX);
+    }
+    assert_eq!(harness.take_append().1.sequence, 0);
+    assert!(harness.outcomes.is_empty());
+}
+
+#[test]
+fn a_producer_that_is_never_confirmed_holds_up_the_others_only_briefly() {
+    let mut harness = after_pause(C);
+    harness.pass(ms(1_900));
+    assert!(harness.outcomes.is_empty());
+    harness.pass(ms(100));
+    let outcomes = [1, 2, 3].map(|token| harness.outcome_of(token));
+    assert_eq!(outcomes, [NOT_FORWARDED, NOT_FORWARDED, None]);
+    assert_eq!(harness.take_append().1.record_count, 1);
+}
+
+#[test]
+fn a_pause_does_not_concern_a_producer_that_expects_no_reply() {
+    let (mut harness, _) = Harness::listener(C);
+    let before_pause = harness.now;
+    harness.now = harness.now.after(ms(1_300));
+    harness.relay_with(1, |relay, _| (relay.heard_at, relay.expects_reply) = (before_pause, false));
+    assert_eq!(harness.take_append().1.record_count, 1);
 }

@@ -106,6 +106,9 @@ pub struct Conditions {
     pub is_transactional: bool,
     /// The payload is the stub of a large append. It needs feature level 3.
     pub is_large: bool,
+    /// The offset of its producer's newest batch, whose sequence this one uses again for other records. It excludes
+    /// `if_end`, and needs feature level 6.
+    pub reuses: Option<u64>,
 }
 
 /// How long an append's records were in the client before this attempt. Wire version 5 added it.
@@ -145,6 +148,7 @@ impl Conditions {
         is_batch: false,
         is_transactional: false,
         is_large: false,
+        reuses: None,
     };
 
     /// Whether the records of several submissions with these conditions may share an append.
@@ -167,7 +171,8 @@ impl Conditions {
         let mut header =
             FrameHeader::read_as(Kind::Append, head.first_chunk().expect("a frame has a header"));
         head.put_u64_le(self.token);
-        head.put_u64_le(self.if_end.unwrap_or(0));
+        assert!(self.if_end.is_none() || self.reuses.is_none(), "they share a field");
+        head.put_u64_le(self.if_end.or(self.reuses).unwrap_or(0));
         head.put_u8(self.operation.code());
         let flags = [
             self.if_end.is_some(),
@@ -175,6 +180,7 @@ impl Conditions {
             self.is_batch,
             self.is_transactional,
             self.is_large,
+            self.reuses.is_some(),
         ];
         head.put_u8((0..).zip(flags).map(|(bit, it)| u8::from(it) << bit).sum());
         head.put_bytes(0, 6);
@@ -200,8 +206,11 @@ impl Conditions {
             is_batch: flags & 4 != 0,
             is_transactional: flags & 8 != 0,
             is_large: flags & 16 != 0,
+            reuses: (flags & 32 != 0).then_some(end),
         };
-        (flags < 32 && bytes[..6] == [0; 6]).then_some(conditions)
+        let may_reuse = conditions.is_batch && conditions.if_end.is_none();
+        let is_valid = flags < 64 && (conditions.reuses.is_none() || may_reuse);
+        (is_valid && bytes[..6] == [0; 6]).then_some(conditions)
     }
 }
 
@@ -228,6 +237,7 @@ mod tests {
             is_batch: false,
             is_transactional: false,
             is_large: false,
+            reuses: None,
         };
         let mut bytes = BytesMut::new();
         FrameWriter::new(tag).write(&Append { group: 7, ..Append::default() }, &mut bytes);

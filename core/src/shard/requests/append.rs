@@ -229,6 +229,14 @@ impl Requests<'_> {
             verdict = Verdict::Accept;
         }
 
+        // Another append of the producer may have followed since the listener compared the records.
+        if let Verdict::Duplicate { first_offset, .. } = verdict
+            && conditions.reuses == Some(first_offset.0)
+            && group.producers().newest_append(producer).is_some_and(|(_, it)| it == first_offset)
+        {
+            verdict = Verdict::Accept;
+        }
+
         let sender = Sender { connection, producer, epoch };
         let fenced = || refuse_producer(ProducerRefusal::Fenced { newest: epoch });
         let conflict = AppendRefusal::extended(Reason::SequenceConflict, 0);

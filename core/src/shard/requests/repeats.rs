@@ -9,6 +9,8 @@
 //! | has the same bytes                              | its offset                                    |
 //! | has other bytes                                 | its offset, and the listener compares records |
 //!
+//! If the records differ, the listener may send the batch again as one that [reuses](Conditions::reuses) the sequence.
+//!
 //! All of this is in the producer table, so it outlasts restarts, elections and snapshots.
 
 use super::Requests;

@@ -49,7 +49,7 @@ pub struct Counters {
     pub abandoned_batches: Arc<AtomicU64>,
     /// How often it has checked that a producer is still connected before it forwarded a batch.
     pub producer_probes: AtomicU64,
-    /// The batches that it has refused because other records are stored under their sequence.
+    /// The batches whose sequence was already stored with other records, or in an earlier transaction.
     pub reused_sequences: AtomicU64,
     /// The partitions that it has added to transactions for Produce requests.
     pub added_partitions: AtomicU64,

@@ -91,7 +91,29 @@ fn a_leader_stores_the_request_of_a_closed_connection_and_another_broker_serves_
     eventually("the record is stored", || stored(&brokers) == "first idle unanswered");
 
     // The listener's client has last sent to the former leader.
+    let mut older_than_election = brokers.connect("n1");
     lead(&brokers, "n1");
-    brokers.connect("n1").send(9, &produce("t", 0, record("closed")));
+    sleep(SILENCE);
+    older_than_election.send(9, &produce("t", 0, record("closed")));
+    drop(older_than_election);
     eventually("the record is stored", || stored(&brokers) == "first idle unanswered closed");
+}
+
+#[test]
+fn a_producer_that_waits_through_a_pause_of_its_leader_notices_nothing() {
+    let (brokers, _) = start("n1");
+    let mut raw = brokers.connect("n1");
+    store(&mut raw, "first");
+    let values = Vec::from_iter((0..40).map(|number| number.to_string()));
+    for (number, value) in values.iter().enumerate() {
+        if number == 8 {
+            brokers.fleet.signal("n1", Signal::STOP);
+        }
+        raw.send(9, &produce("t", 0, record(value.clone())));
+    }
+    sleep(SILENCE);
+    brokers.fleet.signal("n1", Signal::CONT);
+    let codes = Vec::from_iter(values.iter().map(|_| raw.produced().error_code));
+    assert_eq!(codes, [0; 40]);
+    assert!(brokers.fleet.run("read t-0").ends_with(&format!("first\n{}\n", values.join("\n"))));
 }

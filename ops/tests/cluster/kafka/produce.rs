@@ -213,16 +213,22 @@ fn only_a_batch_with_the_same_records_counts_as_a_retry() {
     };
     let restamped = Record { timestamp: 2000, ..sequenced(1) };
     let other = Record { value: Some("other".into()), ..sequenced(1) };
-    let refused = Err(Code::OutOfOrderSequenceNumber);
+    let not_newest = Record { value: Some("other".into()), ..sequenced(0) };
     for topic in ["t", "stamped"] {
-        let batches = [&sequenced(0), &sequenced(1), &sequenced(1), &restamped, &other];
-        assert_eq!(batches.map(|it| send(topic, it)), [Ok(0), Ok(1), Ok(1), Ok(1), refused]);
-        brokers.fleet.run(&format!("log trim {topic}-0 --before 2 --yes"));
+        let batches = [&sequenced(0), &sequenced(1), &sequenced(1), &restamped];
+        assert_eq!(batches.map(|it| send(topic, it)), [Ok(0), Ok(1), Ok(1), Ok(1)]);
+        // As kafkajs does after a failure, the producer uses its last sequence again, and continues.
+        let batches = [&not_newest, &other, &other, &sequenced(2)];
+        let expected = [Err(Code::OutOfOrderSequenceNumber), Ok(2), Ok(2), Ok(3)];
+        assert_eq!(batches.map(|it| send(topic, it)), expected);
+        assert_eq!(brokers.fleet.run(&format!("read {topic}-0")), "0\n1\nother\n2\n");
+        brokers.fleet.run(&format!("log trim {topic}-0 --before 4 --yes"));
     }
-    assert_eq!(scrape(&http)["kafka_reused_sequences_total"], 2.0);
+    assert_eq!(scrape(&http)["kafka_reused_sequences_total"], 4.0);
     // No record is left to compare.
-    assert_eq!([&sequenced(1), &other].map(|it| send("t", it)), [Ok(1), refused]);
-    assert_eq!(send("stamped", &sequenced(1)), Ok(1));
+    let other = Record { value: Some("other".into()), ..sequenced(2) };
+    assert_eq!([&sequenced(2), &other].map(|it| send("t", it)), [Ok(3), Ok(4)]);
+    assert_eq!(send("stamped", &sequenced(2)), Ok(3));
 }
 
 #[test]

@@ -208,7 +208,7 @@ impl<'a> Producer<'a> {
         // After a restore or a deletion, the log would not know the sequence.
         let mix = &world.mix;
         let knows_sequence = !mix.disaster && !mix.recreations && mix.upgrade.is_none();
-        if knows_sequence && first_sequence % 16 == 0 {
+        if knows_sequence && transaction.is_some() && first_sequence % 16 == 0 {
             self.reuse_sequence(request.clone(), version, first_sequence, batch.records.len());
         }
         if self.uses_890 {
@@ -217,10 +217,10 @@ impl<'a> Producer<'a> {
         Ok(batch)
     }
 
-    /// Sends other records in place of those of an acknowledged request.
+    /// Sends other records in place of those of an acknowledged request of the open transaction.
     fn reuse_sequence(&self, mut request: ProduceRequest, version: i16, first: i32, count: usize) {
         let records = (0..count as i32).map(|at| kafka_protocol::records::Record {
-            transactional: self.open.is_some(),
+            transactional: true,
             producer_id: self.id,
             producer_epoch: self.epoch,
             sequence: first + at,

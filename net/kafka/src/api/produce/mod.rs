@@ -78,6 +78,7 @@ pub(crate) struct Producer<'a, O> {
 /// A batch that is on its way.
 struct InFlight {
     target: Target,
+    relay: Relay,
     /// For an idempotent producer: its stream, and the batch's full sequence.
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
@@ -281,8 +282,9 @@ impl<'a, O: Origin> Producer<'a, O> {
         let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
         let covered_size = if self.is_covered { size } else { 0 };
         let mut charge = pool.charge(&owner, size - covered_size);
+        let level = cluster.topology().level;
         let (mut append, size) =
-            check(self.budget, cluster.topology().level, &batch, *rules, now, &mut charge).await?;
+            check(self.budget, level, &batch, *rules, now, &mut charge).await?;
         charge.set(size.saturating_sub(covered_size));
         append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
         append = append.relayed(relay, own_term);
@@ -298,10 +300,18 @@ impl<'a, O: Origin> Producer<'a, O> {
                 append = append.transactional();
             }
         }
-        let payload = append.payload();
-        let append = Append { pending: partition.append(append).await, payload };
-        let target =
-            Target { log, group, sender: relay.sender, has_append_times: rules.has_append_times };
+        let mut copy = None;
+        if position.is_some() && append.payload().is_some() {
+            copy = Some(append.clone());
+        }
+        let append = Append { pending: partition.append(append).await, batch: copy };
+        let target = Target {
+            log,
+            group,
+            sender: relay.sender,
+            has_append_times: rules.has_append_times,
+            may_reuse_sequence: !is_transactional && level >= Level::V6,
+        };
         let commit = match size <= covered_size {
             true => Either::Left(append),
             // A task of its own frees the memory at the commit, also if the client reads no replies.
@@ -315,6 +325,7 @@ impl<'a, O: Origin> Producer<'a, O> {
         };
         Ok(InFlight {
             target,
+            relay,
             sequenced: stream.zip(position).map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
             append_time: rules.has_append_times.then_some(now),
@@ -432,6 +443,12 @@ impl Entry {
 }
 
 impl Submitted {
+    /// The relay of its first batch, which has the oldest evidence of the producer.
+    pub(crate) fn first_relay(&self) -> Option<Relay> {
+        let mut entries = self.topics.iter().flat_map(|(_, partitions)| partitions);
+        entries.find_map(|(_, entry)| Some(entry.result.as_ref().ok()?.relay))
+    }
+
     pub(crate) async fn finish(self, cluster: &Cluster, gaps: &Gaps) -> ProduceResponse {
         let partition = async |(index, entry): (i32, Entry)| {
             let result = entry.finish(cluster, gaps).await;

@@ -65,7 +65,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// For the TLS handshake and the login together.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// While a batch waits, its connection is checked this often. Its end can hide behind unread requests.
-const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The content type of a TLS handshake record. No request is large enough to start with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -432,7 +432,7 @@ impl Connection<'_> {
         let (mut consumer, mut has_left) = (Consumer::new(broker), disconnected.clone());
         // Moving a deadline further is much cheaper than a new timer.
         let mut idle = pin!(sleep(IDLE_TIMEOUT));
-        let mut close_check = pin!(sleep(CLOSE_CHECK_INTERVAL));
+        let mut sender_check = pin!(sleep(SENDER_CHECK_INTERVAL));
         loop {
             idle.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
             let next = tokio::select! {
@@ -449,9 +449,13 @@ impl Connection<'_> {
             };
             let next = match next {
                 Job::Reply(next) => *next,
-                Job::Probe(done) => {
-                    let probe = self.sender.probe(&mut writer, done);
-                    Box::pin(self.transfer(&Owner::Anonymous, 0, probe)).await?;
+                Job::Probe(mut done) => {
+                    let probe = self.transfer(&Owner::Anonymous, 0, self.sender.probe(&mut writer));
+                    tokio::select! {
+                        probed = Box::pin(probe) => { probed?; }
+                        () = done.closed() => {}
+                    }
+                    let _ = done.send(());
                     continue;
                 }
             };
@@ -477,19 +481,18 @@ impl Connection<'_> {
                 Work::Produce(mut submitted) => {
                     _window = std::mem::take(&mut submitted.window);
                     let wants_reply = submitted.wants_reply;
-                    let watch_close = async {
+                    let relay = submitted.first_relay();
+                    let check_sender = async {
                         loop {
-                            close_check.as_mut().await;
-                            close_check.as_mut().reset(Instant::now() + CLOSE_CHECK_INTERVAL);
-                            if incoming.is_closed() {
-                                self.sender.on_closed();
-                            }
+                            sender_check.as_mut().await;
+                            sender_check.as_mut().reset(Instant::now() + SENDER_CHECK_INTERVAL);
+                            Box::pin(self.sender.check(&mut writer, relay)).await;
                         }
                     };
                     let mut response = tokio::select! {
                         biased;
                         response = submitted.finish(&broker.cluster, &broker.gaps) => response,
-                        never = watch_close => never,
+                        never = check_sender => never,
                     };
                     self.sender.on_produce_finished();
                     response

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ringwood_core::client::relay::{Abandonment, Admission, OwnLeadership, Presence, Reach, Relay};
+use ringwood_core::client::relay::{Admission, OwnLeadership, Presence, Reach, Relay, SenderEvent};
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -78,7 +78,10 @@ impl<'a> Sender<'a> {
     /// The producer can get no further reply, or has closed its side of the connection.
     pub(super) fn on_closed(&self) {
         if self.pending_count.get() > 0 {
-            self.broker.cluster.client().abandon(Abandonment::Closed { sender: self.number });
+            self.broker
+                .cluster
+                .client()
+                .on_sender_event(SenderEvent::Closed { sender: self.number });
         }
     }
 
@@ -91,31 +94,39 @@ impl<'a> Sender<'a> {
         Some(frame)
     }
 
-    /// Probes the producer. All earlier replies have been written. It ends early if nobody waits for `done`.
-    pub(super) async fn probe(
-        &self,
-        writer: &mut (impl AsyncWrite + Unpin),
-        done: oneshot::Sender<()>,
-    ) -> io::Result<()> {
-        if !self.has_probed.replace(true) {
-            self.broker.counters.producer_probes.fetch_add(1, Ordering::Relaxed);
-            writer.write_all(&[0]).await?;
-            writer.flush().await?;
+    /// Call it now and then while the next reply waits for a batch with this relay.
+    pub(super) async fn check(&self, writer: &mut (impl AsyncWrite + Unpin), relay: Option<Relay>) {
+        let client = self.broker.cluster.client();
+        if relay.is_some_and(|relay| relay.predates_pause(client.resumed_at()))
+            && self.probe(writer).await.is_ok_and(|is_connected| is_connected)
+        {
+            client
+                .on_sender_event(SenderEvent::Confirmed { sender: self.number, at: clock::now() });
         }
+        if self.incoming.is_closed() {
+            self.on_closed();
+        }
+    }
+
+    /// Returns whether the producer is connected. All earlier replies must have been written. Cancel safe.
+    pub(super) async fn probe(&self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<bool> {
+        if !self.has_probed.get() {
+            writer.write_all(&[0]).await?;
+            self.has_probed.set(true);
+            self.broker.counters.producer_probes.fetch_add(1, Ordering::Relaxed);
+        }
+        writer.flush().await?;
         let started_at = Instant::now();
-        while !self.incoming.is_closed() && self.incoming.unsent_size() != Some(0) {
-            if done.is_closed() {
-                return Ok(());
+        while !self.incoming.is_closed() {
+            if self.incoming.unsent_size() == Some(0) {
+                let mut presence = self.presence.get();
+                presence.on_delivered(clock::now());
+                self.presence.set(presence);
+                return Ok(true);
             }
             sleep(PAUSE_MIN.max(started_at.elapsed() / 8)).await;
         }
-        if !self.incoming.is_closed() {
-            let mut presence = self.presence.get();
-            presence.on_delivered(clock::now());
-            self.presence.set(presence);
-        }
-        let _ = done.send(());
-        Ok(())
+        Ok(false)
     }
 }
 

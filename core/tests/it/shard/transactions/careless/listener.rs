@@ -1,7 +1,7 @@
 //! A Kafka listener without I/O: it applies the rules of `client::relay` as the real one does.
 
 use ringwood_core::client::relay::{
-    Abandonment, Admission, Comparison, OwnLeadership, Reach, Relay, compare_records,
+    Admission, Comparison, OwnLeadership, Reach, Relay, SenderEvent, compare_records,
 };
 use ringwood_core::client::{AppendError, Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
@@ -17,6 +17,7 @@ const LEADERLESS_AFTER: Nanos = Nanos::from_millis(60);
 pub(super) struct Listener {
     pub(super) remote: Remote,
     pub(super) leadership: Option<OwnLeadership>,
+    lost_at: Nanos,
     /// When its node last reached a majority.
     pub(super) had_quorum_at: Nanos,
 }
@@ -28,6 +29,7 @@ impl Listener {
         Self {
             remote: Remote::of_listener(producer, LONG, node),
             leadership: None,
+            lost_at: Nanos(0),
             had_quorum_at: now,
         }
     }
@@ -38,11 +40,11 @@ impl World {
         let now = self.cluster.now;
         let replica = self.cluster.replica(node, self.group).filter(|replica| replica.is_leader);
         let listener = &mut self.listeners[node];
-        listener.leadership = replica.map(|replica| {
-            let term = Term(replica.term);
-            let continued = listener.leadership.filter(|own| own.term == term);
-            continued.unwrap_or(OwnLeadership { since: now, term })
-        });
+        let term = replica.map(|replica| Term(replica.term));
+        if listener.leadership.is_some_and(|own| Some(own.term) != term) {
+            listener.lost_at = now;
+        }
+        listener.leadership = term.map(|term| OwnLeadership { lost_at: listener.lost_at, term });
         let reachable = (0..3).filter(|peer| !self.cluster.cut.contains(&(node, *peer)));
         if reachable.count() >= 2 {
             listener.had_quorum_at = now;
@@ -81,7 +83,7 @@ impl World {
         }
         let Admission::Submit(reach) = admission else { panic!("a probe decides") };
         // Kafka stores such a request too.
-        if leadership.is_some_and(|own| own.since <= request.sent_at)
+        if leadership.is_some_and(|own| own.lost_at <= request.sent_at)
             && connection.is_closed_by_producer
         {
             self.late_at_leader.extend(&request.values);
@@ -125,7 +127,7 @@ impl World {
     fn close(&mut self, number: usize) {
         let connection = &mut self.connections[number];
         connection.is_closed = true;
-        let event = Abandonment::Closed { sender: number as u64 };
+        let event = SenderEvent::Closed { sender: number as u64 };
         let remote = &mut self.listeners[connection.node].remote;
         remote.abandon(self.cluster.now, event, PRODUCER_TIMEOUT_MIN);
     }
@@ -139,7 +141,7 @@ impl World {
         oldest.result = oldest.result.or(listener.remote.results.remove(&oldest.token));
         let mut reply = match oldest.result {
             None if now.since(listener.had_quorum_at) > LEADERLESS_AFTER => {
-                let event = Abandonment::Failed { sender: number as u64, group: self.group };
+                let event = SenderEvent::Failed { sender: number as u64, group: self.group };
                 listener.remote.abandon(now, event, PRODUCER_TIMEOUT_MIN);
                 Reply::Retry
             }

@@ -47,7 +47,7 @@ struct World {
     isolated: Option<usize>,
     heals_at: Nanos,
     committed: Vec<Committed>,
-    /// What a leader has read after its producer left, without an election in between.
+    /// What a leader has read after its producer left, unless it has lost the log in between.
     late_at_leader: Vec<Value>,
     counts: Counts,
 }
