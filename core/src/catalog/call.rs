@@ -115,6 +115,9 @@ pub enum Local {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lineage: Option<Box<Lineage>>,
     },
+    /// `bool`: whether the node's cluster has a quorum, and refuses this history as a copy's or a removed node's.
+    /// Release 0.1.6 refuses the request.
+    Refuses(Box<Lineage>),
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
     /// `()`, once the node has a catalog.

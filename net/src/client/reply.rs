@@ -50,6 +50,7 @@ macro_rules! replies {
 
 replies! {
     (),
+    bool,
     u64,
     Option<u64>,
     Option<std::time::Duration>,

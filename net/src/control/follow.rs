@@ -1,6 +1,5 @@
 //! Keeps this node's copy of the catalog up to date.
 
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::REMOVED;
@@ -11,7 +10,7 @@ use ringwood_core::id::NodeId;
 use ringwood_core::topology::CATALOG_NAME;
 use tokio::time::{Instant, sleep};
 
-use super::lineage::host_of;
+use super::lineage::{host_of, is_removal};
 use super::survey::is_foreign;
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::client::channel::Channel;
@@ -156,9 +155,7 @@ impl Control {
             let mut errors = answers.values().filter_map(|it| it.as_ref().err());
             if topology.nodes.contains_key(&self.me())
                 && !self.is_following.get()
-                && errors.any(|it| {
-                    it.kind() == ErrorKind::PermissionDenied && it.to_string().contains(REMOVED)
-                })
+                && errors.any(is_removal)
                 && !std::mem::replace(&mut is_removal_reported, true)
             {
                 let text = format!(

@@ -6,12 +6,13 @@
 //!
 //! [`Catalog::judge`]: ringwood_core::catalog::Catalog::judge
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::{FollowError, Lineage, Outsiders, Verdict};
 use ringwood_core::id::{NodeId, ShardId};
@@ -25,6 +26,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest name in DNS. An address can come from another node.
 const HOST_SIZE_MAX: usize = 253;
 
+const REFUSED_NOTICE: &str = "the cluster is running, and refuses this node's recovery, because it began on a copy of a \
+    member or on a removed node. This node now serves no client, and keeps its data; stop it";
+
 /// How the message of a paused node ends.
 const PAUSE_ADVICE: &str = "This node has paused, and its directory may have the only copy of some records, so keep it. If \
     that recovery is a rehearsal or a mistake, stop its nodes and run 'ringwood resume' on this directory";
@@ -35,6 +39,8 @@ pub(super) struct State {
     unconfirmed: RefCell<BTreeSet<NodeId>>,
     outsiders: RefCell<Outsiders>,
     pause: OnceCell<Pause>,
+    /// A serving cluster has refused this node's own history.
+    is_refused: Cell<bool>,
 }
 
 /// Why this node must pause.
@@ -159,6 +165,7 @@ impl Control {
 
     async fn keep_asking(&self) {
         let (unconfirmed, mut era) = (&self.lineage.unconfirmed, 0);
+        let mut paused_shards = None;
         for turn in self.me().0 as u32 as usize.. {
             self.until(|| {
                 let catalog = self.catalog();
@@ -171,6 +178,11 @@ impl Control {
             nodes.retain(|it| is_new || asked.contains(it));
             era = self.catalog().era();
             let open = self.ask_lineage(nodes).await;
+            // Clients prefer a recovered node to all others. This one goes on calling, so that `status` names it.
+            if self.lineage.is_refused.get() && paused_shards.is_none() {
+                self.setup.notices.report(REFUSED_NOTICE.to_owned());
+                paused_shards = Some(self.setup.shards.pause());
+            }
             // Without a recovery, the next refusal brings the peer back.
             unconfirmed.borrow_mut().extend(open.into_iter().filter(|_| era > 0));
             sleep(CHECK_INTERVAL).await;
@@ -184,6 +196,9 @@ impl Control {
         // A recovery that has not started may yet give way, so it stops nobody.
         let own = self.own_lineage().filter(|_| !self.catalog().is_detached());
         let mut open = Vec::new();
+        let asked_count = nodes.len();
+        let mut removal_count = 0;
+        let mut others = Vec::new();
         let mut histories = Vec::new();
         let on_answer = |node, answer: io::Result<(_, Option<Lineage>)>| match answer {
             Ok((_, peer)) if self.catalog().shares_history(peer.as_ref()) => {}
@@ -191,6 +206,10 @@ impl Control {
             Err(error) if error.kind() == ErrorKind::InvalidInput => {}
             answer => {
                 open.push(node);
+                match &answer {
+                    Ok(_) => others.push(node),
+                    Err(error) => removal_count += usize::from(is_removal(error)),
+                }
                 if let Ok((address, Some(peer))) = answer
                     && histories.iter().all(|(known, _)| *known != peer)
                 {
@@ -200,10 +219,25 @@ impl Control {
         };
         tokio::join!(
             self.ask_each(nodes.clone(), Local::Lineage, on_answer),
-            self.tell_lineage(nodes, own)
+            self.tell_lineage(nodes, own.clone())
         );
         for (peer, address) in histories {
             self.on_lineage(peer, host_of(&address)).await;
+        }
+        // With TLS, the nodes take no other request from a node that they have removed.
+        if own.is_some() && 2 * removal_count > asked_count {
+            self.lineage.is_refused.set(true);
+        }
+        if let Some(own) = own
+            && !others.is_empty()
+            && !self.lineage.is_refused.get()
+        {
+            let on_answer = |_, answer: io::Result<(_, bool)>| {
+                if let Ok((_, true)) = answer {
+                    self.lineage.is_refused.set(true);
+                }
+            };
+            self.ask_each(others, Local::Refuses(Box::new(own)), on_answer).await;
         }
         open
     }
@@ -223,6 +257,11 @@ impl Control {
             self.ask_all::<Option<u64>>(nodes, request).await;
         }
     }
+}
+
+/// Whether another node has denied a request because its cluster has removed this node.
+pub(super) fn is_removal(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::PermissionDenied && error.to_string().contains(REMOVED)
 }
 
 /// A caller's port says nothing, so all messages name only the host.

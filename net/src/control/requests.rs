@@ -294,6 +294,11 @@ impl Control {
             }
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::Lineage => return Ok(encode(&self.own_lineage())),
+            Local::Refuses(lineage) => {
+                let source = caller.address.map_or("another node".into(), |it| it.to_string());
+                self.on_lineage((*lineage).clone(), source).await;
+                return Ok(encode(&(self.is_following.get() && self.is_known_outsider(&lineage))));
+            }
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {

@@ -51,7 +51,8 @@ async fn ask(
         _ => TIMEOUT,
     };
     // A lineage can stop a node, and a former member's place may have gone to a founder of another cluster.
-    let needs_identity = matches!(request, Local::Compare { lineage: Some(_), .. });
+    let needs_identity =
+        matches!(request, Local::Compare { lineage: Some(_), .. } | Local::Refuses(_));
     let is_foreign = |theirs| are_foreign(identity, theirs) || needs_identity && theirs != identity;
     let open = |address: String| {
         let (tls, progress) = (tls.clone(), progress.clone());

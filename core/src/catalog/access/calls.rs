@@ -134,6 +134,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Clock
             | Local::Healing
             | Local::Lineage
+            | Local::Refuses(_)
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,

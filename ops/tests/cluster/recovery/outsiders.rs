@@ -1,8 +1,8 @@
 //! Copies and retired machines beside a cluster that serves.
 
 use ringwood_testing::http::scrape;
-use ringwood_testing::{Fleet, Served, command, succeed, unused_address};
-use rustix::process::Signal;
+use ringwood_testing::{Fleet, Served, command, eventually, succeed, unused_address};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::security::secure_fleet;
 
@@ -95,13 +95,38 @@ fn a_replaced_machine_that_is_recovered_stops_nobody() {
     let mut fleet = Fleet::start(3, "--logs a --shards 1");
     fleet.feed("append a", "before\n");
     fleet.await_health();
+    let endpoints = fleet.endpoints();
     fleet.kill("n3");
     fleet.run("recover n3 --keep n1,n2 --yes");
     fleet.join("n4", "");
     fleet.change("member replace n3 n4");
     fleet.serve("n3", "");
-    let _retired = fleet.running.remove("n3");
+    let mut retired = fleet.running.remove("n3").unwrap();
     await_refusal(&fleet, "n3, which the cluster has removed");
+
+    // A client that still lists the retired machine stays with the cluster.
+    let read = || fleet.output(&format!("read a --endpoints {}", endpoints.join(","))).stdout;
+    eventually("the outsider serves no client", || read() == b"before\nafter\n");
+    fleet.await_alarm("n3, which the cluster has removed");
+    kill_process(Pid::from_child(&retired.0), Signal::TERM).unwrap();
+    assert!(retired.0.wait().unwrap().success());
+}
+
+#[test]
+fn a_replaced_machine_with_a_certificate_stops_serving_clients() {
+    let mut fleet = secure_fleet(4, "--logs a --shards 1", "");
+    fleet.feed("append a", "before\n");
+    fleet.await_health();
+    let endpoints = fleet.endpoints().join(",");
+    fleet.kill("n3");
+    fleet.run("recover n3 --keep n1,n2,n4 --yes");
+    fleet.change("log alter a --replicas 3");
+    fleet.change("member remove n3");
+    fleet.feed("append a", "after\n");
+    fleet.serve("n3", "--tls-cert certs/n3.crt");
+    let _retired = fleet.running.remove("n3");
+    let read = || fleet.output(&format!("read a --endpoints {endpoints}")).stdout;
+    eventually("the outsider serves no client", || read() == b"before\nafter\n");
 }
 
 #[test]
