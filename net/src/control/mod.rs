@@ -342,31 +342,31 @@ impl Control {
         }
     }
 
-    /// Never ends.
+    /// Never ends. Each task is boxed, because a debug build copies a future several times on the stack.
     async fn maintain(self: &Rc<Self>) {
         let use_log = async {
             self.until(|| self.published().logs.contains_key(&CATALOG)).await;
             tokio::join!(
-                self.follow(),
-                self.compare(),
-                self.ask_for_time(),
-                self.fetch_revocations(),
-                self.report(),
-                self.share_unstored(),
-                self.announce(),
-                self.lead(),
-                self.archive(),
-                self.clean()
+                Box::pin(self.follow()),
+                Box::pin(self.compare()),
+                Box::pin(self.ask_for_time()),
+                Box::pin(self.fetch_revocations()),
+                Box::pin(self.report()),
+                Box::pin(self.share_unstored()),
+                Box::pin(self.announce()),
+                Box::pin(self.lead()),
+                Box::pin(self.archive()),
+                Box::pin(self.clean())
             );
         };
         tokio::join!(
-            self.admit_users(),
-            self.confirm_settings(),
-            self.publish(),
-            self.warn_of_settings(),
-            self.watch_lineage(),
-            self.report_outsiders(),
-            self.measure_set_aside(),
+            Box::pin(self.admit_users()),
+            Box::pin(self.confirm_settings()),
+            Box::pin(self.publish()),
+            Box::pin(self.warn_of_settings()),
+            Box::pin(self.watch_lineage()),
+            Box::pin(self.report_outsiders()),
+            Box::pin(self.measure_set_aside()),
             use_log
         );
     }
