@@ -293,6 +293,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("snapshot"), ADMINS),
         (json!("latest_level"), "node"),
         (json!("lineage"), "node"),
+        (json!({"refuses": {"era": 1, "recovered_by": null}}), "node"),
         (json!({"probe_archive": ["/a", 1]}), "node"),
         (json!({"find_object": ["/a", "b", 1]}), "node"),
         (json!("healing"), "node"),
