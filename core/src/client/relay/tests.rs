@@ -115,3 +115,34 @@ fn a_retry_may_differ_only_in_its_timestamps() {
     let neighbours = [stored(9, message("a")), stored(12, message("b"))];
     assert_eq!(compare_records(&sent, 10, &neighbours), Comparison::Removed);
 }
+
+#[test]
+fn only_a_wake_up_later_than_the_shortest_timeout_ends_a_pause() {
+    let mut watch = PauseWatch::new(ms(5_000));
+    assert_eq!(watch.deadline(), ms(5_250));
+    // Early, punctual, and late by exactly the timeout.
+    for millis in [5_100, 5_350, 6_600] {
+        assert!(!watch.on_awake(ms(millis)), "{millis}");
+    }
+    assert_eq!(watch.resumed_at(), Nanos(0));
+
+    assert!(watch.on_awake(ms(7_851)));
+    assert!(!watch.on_awake(ms(7_900)));
+    assert_eq!(watch.resumed_at(), ms(7_851));
+}
+
+#[test]
+fn a_pause_calls_for_a_probe_only_if_the_producer_may_have_given_up() {
+    for (expects_reply, heard_at, before, after_pause, after_overdue) in [
+        (true, 3_999, Reach::AnyLeader, Reach::Unconfirmed, Reach::OwnNode),
+        (true, 4_000, Reach::AnyLeader, Reach::AnyLeader, Reach::AnyLeader),
+        (false, 0, Reach::AnyLeader, Reach::AnyLeader, Reach::AnyLeader),
+        (true, 0, Reach::Nowhere, Reach::Nowhere, Reach::Nowhere),
+    ] {
+        let mut relay = Relay { sender: 7, expects_reply, heard_at: ms(heard_at), reach: before };
+        relay.on_pause(ms(5_000));
+        assert_eq!(relay.reach, after_pause, "{relay:?}");
+        relay.on_probe_overdue();
+        assert_eq!(relay.reach, after_overdue, "{relay:?}");
+    }
+}
