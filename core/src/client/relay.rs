@@ -24,7 +24,8 @@ use super::{Message, StoredMessage};
 use crate::bugs::{self, Bug};
 use crate::id::{GroupId, Nanos, Term};
 
-/// No producer is assumed to give up on a request sooner. Callers add the distance between the nodes.
+/// No producer is assumed to give up on a request sooner. A wait for the network adds the distance between the
+/// nodes. A pause of this process is measured locally, so its threshold does not.
 pub const PRODUCER_TIMEOUT_MIN: Nanos = Nanos::from_millis(1_000);
 
 /// The nodes to which a relayed append may still be sent, from the widest to the narrowest.
