@@ -16,17 +16,24 @@
 //! attempt that is already in flight runs its course, so the appends behind it are not disturbed.
 //!
 //! [`Presence`] gives a batch its first reach. [`ReplyOrder`] and [`compare_records`] decide whether a batch may be
-//! acknowledged.
+//! acknowledged, and [`RefusedReuse`] whether a transaction may use a sequence again.
+
+mod presence;
 
 use std::ops::Range;
 
+pub use self::presence::{Admission, Margins, OwnLeadership, Presence};
 use super::{Message, StoredMessage};
 use crate::bugs::{self, Bug};
-use crate::id::{GroupId, Nanos, Term};
+use crate::id::{GroupId, Nanos};
 
 /// No producer is assumed to give up on a request sooner. A wait for the network adds the distance between the
 /// nodes. A pause of this process is measured locally, so its threshold does not.
 pub const PRODUCER_TIMEOUT_MIN: Nanos = Nanos::from_millis(1_000);
+
+/// No producer that has given up on a request is assumed to store a later record sooner. It must first connect
+/// again, and have its retry acknowledged. This is the clients' default pause before a retry.
+pub const RETRY_TIME_MIN: Nanos = Nanos::from_millis(100);
 
 /// The nodes to which a relayed append may still be sent, from the widest to the narrowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -157,89 +164,6 @@ impl PauseWatch {
     }
 }
 
-/// The listener's own node as the leader of a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnLeadership {
-    /// When the node last lost an earlier leadership of the log; 0 if it never has.
-    pub lost_at: Nanos,
-    /// The term in which it leads.
-    pub term: Term,
-}
-
-/// What a listener does with a batch that is ready to be appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    /// Submit it.
-    Submit(Reach),
-    /// First find out whether the producer's socket is still open, and then ask again.
-    Probe,
-}
-
-/// What a listener knows about the producer at the other end of one connection.
-///
-/// After a silence, a request can be of any age: the kernel of a producer that has long closed its socket still
-/// delivers the request when the network heals, and the end of the stream may come much later.
-#[derive(Clone, Copy, Debug)]
-pub struct Presence {
-    heard_at: Nanos,
-    /// The start of the earliest silence after which the producer has not been seen to be connected.
-    silent_since: Option<Nanos>,
-}
-
-impl Presence {
-    /// The state of a connection that is accepted now.
-    #[must_use]
-    pub fn new(now: Nanos) -> Self {
-        Self { heard_at: now, silent_since: None }
-    }
-
-    /// When the producer was last known to be connected.
-    #[must_use]
-    pub fn heard_at(&self) -> Nanos {
-        self.silent_since.unwrap_or(self.heard_at)
-    }
-
-    /// Whether the producer may have given up before `now`.
-    #[must_use]
-    pub fn is_in_doubt(&self, now: Nanos, timeout: Nanos) -> bool {
-        self.silent_since.is_some() || now.since(self.heard_at) > timeout
-    }
-
-    /// A request has arrived, or has finished a wait. `timeout` is the shortest in which its producer gives up.
-    pub fn on_request(&mut self, now: Nanos, timeout: Nanos) {
-        assert!(now >= self.heard_at, "time goes backwards");
-        if self.is_in_doubt(now, timeout) {
-            self.silent_since.get_or_insert(self.heard_at);
-        }
-        self.heard_at = now;
-    }
-
-    /// The producer's socket has accepted bytes that were written at this time. A closed socket accepts none.
-    pub fn on_delivered(&mut self, written_at: Nanos) {
-        if written_at >= self.heard_at {
-            *self = Self::new(written_at);
-        }
-    }
-
-    /// `leadership` is `None` if another node leads the batch's log.
-    #[must_use]
-    pub fn admit(&self, is_closed: bool, leadership: Option<OwnLeadership>) -> Admission {
-        if bugs::is_on(Bug::AbandonedBatchForwarded) {
-            return Admission::Submit(Reach::AnyLeader);
-        }
-        // Another leader may then have stored the producer's later records.
-        let may_be_overtaken = self
-            .silent_since
-            .is_some_and(|silent_since| leadership.is_none_or(|own| own.lost_at > silent_since));
-        match (is_closed, may_be_overtaken) {
-            (false, false) => Admission::Submit(Reach::AnyLeader),
-            (false, true) => Admission::Probe,
-            (true, false) => Admission::Submit(Reach::OwnNode),
-            (true, true) => Admission::Submit(Reach::Nowhere),
-        }
-    }
-}
-
 /// Keeps a batch's success from vouching for the failed batch before it.
 ///
 /// librdkafka takes a success for that of all earlier batches. But other records can fill the earlier sequences,
@@ -267,6 +191,28 @@ impl ReplyOrder {
             return false;
         }
         true
+    }
+}
+
+/// A transactional batch that was refused because it uses a sequence again.
+///
+/// Such a batch may be a late request of an earlier transaction, so the log never takes the first one. Most clients
+/// answer the refusal with a new epoch. kafkajs cannot, and sends the sequence once more on the same connection. That
+/// batch is no late request, so it is stored. Keep one for each connection, log, producer and epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct RefusedReuse {
+    /// The first sequence of the refused batch.
+    pub sequence: u64,
+    /// The log's end between the refusal and its reply.
+    pub end: u64,
+}
+
+impl RefusedReuse {
+    /// The highest offset of a stored batch whose sequence a new batch may use again. A batch that was stored after
+    /// the refusal lies above it, so a retry of that batch is still recognised.
+    #[must_use]
+    pub fn reusable_offset_max(self, sequence: u64) -> Option<u64> {
+        if sequence == self.sequence { self.end.checked_sub(1) } else { None }
     }
 }
 

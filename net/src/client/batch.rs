@@ -66,8 +66,8 @@ impl Batch {
         self
     }
 
-    /// With [`encoded`](Self::encoded): the batch is stored although its producer's newest one, at this offset, has
-    /// the same sequence. It needs feature level 6.
+    /// With [`encoded`](Self::encoded): the batch is stored although its producer's newest one has the same
+    /// sequence, if that one starts at or below this offset. It needs feature level 6.
     #[doc(hidden)]
     pub fn reusing(mut self, offset: u64) -> Self {
         self.options.conditions.reuses = Some(offset);

@@ -337,6 +337,37 @@ pub fn unsent_size(socket: impl AsFd) -> Option<usize> {
     size.ok()?.try_into().ok()
 }
 
+/// What the kernel has measured on a TCP connection.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TcpProgress {
+    /// The bytes that the receiver has acknowledged.
+    pub acknowledged_size: u64,
+    /// The shortest recent round trip, which leaves out the time in queues.
+    pub round_trip_min: Duration,
+}
+
+/// `None` unless the socket is a TCP socket.
+#[doc(hidden)]
+pub fn tcp_progress(socket: impl AsFd) -> Option<TcpProgress> {
+    let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: `tcp_info` has only integers, and the kernel writes at most `size` bytes of it.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let (fd, target) = (socket.as_fd().as_raw_fd(), (&raw mut info).cast());
+        if libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, target, &raw mut size) != 0 {
+            return None;
+        }
+        info
+    };
+    // The kernel reports the highest value until it has a sample.
+    let micros = if info.tcpi_min_rtt == u32::MAX { 0 } else { info.tcpi_min_rtt };
+    Some(TcpProgress {
+        acknowledged_size: info.tcpi_bytes_acked,
+        round_trip_min: Duration::from_micros(micros.into()),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,7 @@ pub(crate) use bell::Bell;
 pub use buffer::{AlignedBuffer, BUFFER_COUNT_MAX, Lease};
 pub use errno::{Family, IoError};
 pub use flight::OperationId;
-pub use handle::{File, Socket, unsent_size};
+pub use handle::{File, Socket, TcpProgress, tcp_progress, unsent_size};
 pub(crate) use op::PIECE_SIZE;
 pub use op::{Outcome, WriteMode};
 #[doc(hidden)]

@@ -1,56 +1,7 @@
 use super::*;
 
-const TIMEOUT: Nanos = Nanos::from_millis(1_000);
-
 fn ms(millis: u64) -> Nanos {
     Nanos::from_millis(millis)
-}
-
-fn regained_after(millis: u64) -> Option<OwnLeadership> {
-    Some(OwnLeadership { lost_at: ms(millis), term: Term(1) })
-}
-
-/// A connection that was accepted at 1 s, and has had requests at these times.
-fn presence(requests: &[u64]) -> Presence {
-    let mut presence = Presence::new(ms(1_000));
-    for millis in requests {
-        presence.on_request(ms(*millis), TIMEOUT);
-    }
-    presence
-}
-
-#[test]
-fn a_batch_after_a_silence_needs_an_unbroken_leadership_or_a_connected_producer() {
-    use Admission::{Probe, Submit};
-    let steady = presence(&[2_000, 3_000]);
-    // The second request may be as old as the first.
-    let silent = presence(&[2_001, 2_002]);
-    for (presence, is_closed, leadership, expected) in [
-        (steady, false, None, Submit(Reach::AnyLeader)),
-        (steady, true, None, Submit(Reach::OwnNode)),
-        (steady, true, regained_after(2_500), Submit(Reach::OwnNode)),
-        (silent, false, regained_after(1_000), Submit(Reach::AnyLeader)),
-        (silent, true, regained_after(1_000), Submit(Reach::OwnNode)),
-        (silent, false, None, Probe),
-        (silent, true, None, Submit(Reach::Nowhere)),
-        // Balancing has returned the log to this node.
-        (silent, false, regained_after(1_001), Probe),
-        (silent, true, regained_after(1_001), Submit(Reach::Nowhere)),
-    ] {
-        let admission = presence.admit(is_closed, leadership);
-        assert_eq!(admission, expected, "{presence:?} {is_closed} {leadership:?}");
-    }
-    assert_eq!([steady.heard_at(), silent.heard_at()], [ms(3_000), ms(1_000)]);
-}
-
-#[test]
-fn only_bytes_that_were_written_after_the_latest_request_end_the_doubt() {
-    let mut presence = presence(&[5_000]);
-    presence.on_delivered(ms(4_999));
-    assert!(presence.is_in_doubt(ms(5_000), TIMEOUT));
-    presence.on_delivered(ms(5_000));
-    assert!(!presence.is_in_doubt(ms(6_000), TIMEOUT));
-    assert!(presence.is_in_doubt(ms(6_001), TIMEOUT));
 }
 
 #[test]
@@ -91,6 +42,12 @@ fn the_batches_behind_a_failure_fail_once() {
     assert!(replies.on_stored(11..12));
     replies.on_failure(12..13);
     assert!(replies.on_stored(20..21));
+}
+
+#[test]
+fn a_refusal_permits_only_its_own_sequence_and_only_in_place_of_an_older_batch() {
+    let refused = RefusedReuse { sequence: 4, end: 10 };
+    assert_eq!([3, 4, 5].map(|it| refused.reusable_offset_max(it)), [None, Some(9), None]);
 }
 
 #[test]

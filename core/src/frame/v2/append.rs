@@ -106,8 +106,8 @@ pub struct Conditions {
     pub is_transactional: bool,
     /// The payload is the stub of a large append. It needs feature level 3.
     pub is_large: bool,
-    /// The offset of its producer's newest batch, whose sequence this one uses again for other records. It excludes
-    /// `if_end`, and needs feature level 6.
+    /// The batch uses the sequence of its producer's newest batch again, if that batch starts at or below this
+    /// offset. It excludes `if_end`, and needs feature level 6.
     pub reuses: Option<u64>,
 }
 

@@ -231,7 +231,7 @@ impl Requests<'_> {
 
         // Another append of the producer may have followed since the listener compared the records.
         if let Verdict::Duplicate { first_offset, .. } = verdict
-            && conditions.reuses == Some(first_offset.0)
+            && conditions.reuses.is_some_and(|offset_max| first_offset.0 <= offset_max)
             && group.producers().newest_append(producer).is_some_and(|(_, it)| it == first_offset)
         {
             verdict = Verdict::Accept;

@@ -21,7 +21,7 @@ use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::route::Job;
-use super::stop::{DRAIN_TIMEOUT, Stopping};
+use super::stop::{DRAIN_TIME_MAX, Stopping};
 use super::{Broker, Common, connection};
 use crate::security::login::turns::source;
 use crate::{CONNECTION_COUNT_MAX, Counted, RETRY_PAUSE, THREAD_NAME};
@@ -167,7 +167,7 @@ impl Thread {
         let drain = async {
             broker.stopping.begun().await;
             let all_closed = broker.slots.acquire_many(CONNECTION_COUNT_MAX as u32);
-            drop(broker.cluster.within(DRAIN_TIMEOUT, all_closed).await);
+            drop(timeout(DRAIN_TIME_MAX, all_closed).await);
         };
         tokio::select! {
             () = drain => {}

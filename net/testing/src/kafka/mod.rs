@@ -161,6 +161,13 @@ impl Raw {
         String::from_utf8(bytes).unwrap()
     }
 
+    /// Reads the size with which a response starts.
+    pub fn read_size(&mut self) -> usize {
+        let mut size = [0; 4];
+        self.0.read_exact(&mut size).unwrap();
+        u32::from_be_bytes(size) as usize
+    }
+
     /// Reads and discards a part of a response.
     pub fn skip(&mut self, size: usize) {
         self.0.read_exact(&mut vec![0; size]).unwrap();

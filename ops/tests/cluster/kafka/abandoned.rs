@@ -3,8 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use kafka_protocol::messages::MetadataRequest;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use ringwood_testing::http::scrape;
-use ringwood_testing::kafka::{Raw, produce, record};
+use ringwood_testing::kafka::{Raw, produce, record, text};
 use ringwood_testing::{eventually, unused_address};
 use rustix::process::Signal;
 
@@ -116,4 +118,29 @@ fn a_producer_that_waits_through_a_pause_of_its_leader_notices_nothing() {
     let codes = Vec::from_iter(values.iter().map(|_| raw.produced().error_code));
     assert_eq!(codes, [0; 40]);
     assert!(brokers.fleet.run("read t-0").ends_with(&format!("first\n{}\n", values.join("\n"))));
+}
+
+/// On a slow link, old requests arrive without a silence, and the acknowledgements of the replies wait behind them.
+/// Here, a full receive buffer holds back those acknowledgements.
+#[test]
+fn requests_that_keep_arriving_do_not_prove_that_their_producer_waits() {
+    let (brokers, _) = start("n2");
+    let mut slow = Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
+    store(&mut slow, "first");
+    let names = (0..600).map(|number| text(&format!("{number:0240}")));
+    let topics = names.map(|name| MetadataRequestTopic::default().with_name(Some(name)));
+    let large = MetadataRequest::default().with_topics(Some(topics.collect()));
+    slow.send(9, &large.with_allow_auto_topic_creation(false));
+    for _ in 0..20 {
+        sleep(SILENCE / 10);
+        slow.send(9, &produce("t", 0, record("early")));
+    }
+
+    store(&mut brokers.connect("n3"), "new");
+    slow.send(9, &produce("t", 0, record("old")));
+    sleep(SILENCE / 5);
+    drop(slow);
+    store(&mut brokers.connect("n1"), "last");
+    let stored = stored(&brokers);
+    assert!(stored.ends_with(" new last"), "{stored}");
 }

@@ -1,5 +1,7 @@
 //! Producers lose and duplicate nothing.
 
+use std::time::Duration;
+
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest, ProduceRequest};
 use kafka_protocol::records::{Record, TimestampType};
@@ -267,4 +269,30 @@ fn a_node_that_is_asked_to_stop_answers_every_batch_that_it_stores() {
         brokers.fleet.await_health();
         assert_eq!(brokers.fleet.run("read t-0").lines().count() as i64, acknowledged_count);
     }
+}
+
+#[test]
+fn a_stop_waits_for_a_producer_whose_reply_is_behind_a_slow_transfer() {
+    let mut brokers = Brokers::start(1, "");
+    let mut raw = Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
+    raw.create("t", 8, 1, &[]);
+    for partition in 0..8 {
+        assert_eq!(raw.produce("t", partition, record(vec![0; 900 << 10])).error_code, 0);
+    }
+    raw.send(12, &fetch("t", &[0; 8], 1 << 20));
+    raw.send(9, &produce("t", 0, record("last")));
+    eventually("the record is stored", || brokers.fleet.run("read t-0").ends_with("last\n"));
+    let mut unread_size = raw.read_size();
+
+    brokers.fleet.signal("n1", Signal::TERM);
+    // About 1 Mbit/s, for longer than a stop waits without progress. The producer goes on sending.
+    for _ in 0..28 {
+        std::thread::sleep(Duration::from_millis(250));
+        raw.send(9, &produce("t", 0, record("unread")));
+        raw.skip(32 << 10);
+        unread_size -= 32 << 10;
+    }
+    raw.skip(unread_size);
+    assert_eq!(raw.produced().base_offset, 1);
+    assert!(brokers.fleet.running.remove("n1").unwrap().0.wait().unwrap().success());
 }

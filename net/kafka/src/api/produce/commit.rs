@@ -23,7 +23,7 @@ pub(super) struct Target {
     /// The listener stamps the batch, so that no retry has the stored bytes.
     pub(super) has_append_times: bool,
     /// The batch is stored even if its producer's newest one has the same sequence. kafkajs knows no other way to
-    /// continue. A transaction is aborted instead, because a late request must not join it.
+    /// continue. A transactional batch is refused first, because a late request must not join a transaction.
     pub(super) may_reuse_sequence: bool,
 }
 

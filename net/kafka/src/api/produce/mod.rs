@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, join_all};
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use ringwood_core::client::relay::{OwnLeadership, Relay};
+use ringwood_core::client::relay::{OwnLeadership, RefusedReuse, Relay};
 use ringwood_core::id::Term;
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
@@ -299,6 +299,11 @@ impl<'a, O: Origin> Producer<'a, O> {
             if is_transactional {
                 append = append.transactional();
             }
+            if let Some((stream, _)) = &stream
+                && let Some(offset_max) = stream.reusable_offset_max(position.sequence)
+            {
+                append = append.reusing(offset_max);
+            }
         }
         let mut copy = None;
         if position.is_some() && append.payload().is_some() {
@@ -381,6 +386,12 @@ impl InFlight {
             Err(Failure::Append(error @ AppendError::SequenceConflict))
                 if self.is_transactional =>
             {
+                if let Some((stream, sequence)) = &self.sequenced
+                    && cluster.topology().level >= Level::V6
+                    && let Ok(ends) = Box::pin(cluster.client().ends(self.target.group)).await
+                {
+                    stream.on_refused_reuse(RefusedReuse { sequence: *sequence, end: ends.end });
+                }
                 return Err(Error::new(Code::UnknownProducerId, error));
             }
             // Its earlier batches are lost, as with a deleted topic, so a retry could never succeed.

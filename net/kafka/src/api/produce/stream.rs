@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringwood_core::client::relay::ReplyOrder;
+use ringwood_core::client::relay::{RefusedReuse, ReplyOrder};
 use ringwood_core::limits::PRODUCER_WINDOW;
 use ringwood_core::log::block::batch as kafka;
 use ringwood_net::client::{AppendError, NotCommittedReason};
@@ -23,7 +23,7 @@ const SEQUENCE_CACHE_TIME: Duration = Duration::from_secs(30);
 /// After this time, a client has sent a failed batch again, perhaps to another listener.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The memory of a [`Stream`], with its window and its entry in the map.
-pub(super) const STREAM_SIZE: usize = 304;
+pub(super) const STREAM_SIZE: usize = 328;
 
 /// The hash of a topic as requests name it, and a partition. Its log may not exist yet.
 pub(super) type Destination = (u64, i32);
@@ -40,6 +40,7 @@ pub(super) struct Stream {
     /// The lowest sequence that has failed and that the client will send again, and when it failed.
     failed: Cell<Option<(u64, Instant)>>,
     replies: Cell<ReplyOrder>,
+    refused_reuse: Cell<Option<RefusedReuse>>,
     /// `None` if the stream lasts for only one batch.
     pub(super) hint: Option<Cell<Hint>>,
     _memory: Charge,
@@ -74,6 +75,7 @@ impl Stream {
             window: Arc::new(Semaphore::new(PRODUCER_WINDOW)),
             failed: Cell::new(None),
             replies: Cell::default(),
+            refused_reuse: Cell::new(None),
             hint,
             _memory: memory,
         }
@@ -123,6 +125,15 @@ impl Stream {
         let sequence = widen(producer.sequence, self.near.get().map_or(0, |it| it.0));
         self.on_failure(sequence);
         sequence
+    }
+
+    pub(super) fn on_refused_reuse(&self, refused: RefusedReuse) {
+        self.refused_reuse.set(Some(refused));
+    }
+
+    /// See [`RefusedReuse::reusable_offset_max`].
+    pub(super) fn reusable_offset_max(&self, sequence: u64) -> Option<u64> {
+        self.refused_reuse.get()?.reusable_offset_max(sequence)
     }
 
     /// Takes each result in the order of the replies, and returns what the producer is told.

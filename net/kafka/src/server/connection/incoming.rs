@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
+use ringwood_net::ring::{TcpProgress, tcp_progress};
 use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::tcp::ReadHalf;
 
@@ -20,6 +21,10 @@ impl Incoming<'_> {
     /// It falls as a slow client reads, long before the socket is writable again.
     pub(super) fn unsent_size(&self) -> Option<usize> {
         ringwood_net::ring::unsent_size(self.0.borrow().as_ref())
+    }
+
+    pub(super) fn progress(&self) -> Option<TcpProgress> {
+        tcp_progress(self.0.borrow().as_ref())
     }
 }
 

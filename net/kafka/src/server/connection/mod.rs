@@ -43,7 +43,7 @@ use crate::server::Broker;
 use crate::server::dispatch::{api_versions, is_change};
 use crate::server::relay::{awaits_rebalance, is_for_coordinator};
 use crate::server::stalls::Announced;
-use crate::server::stop::{LINGER_TIME, OwedReplies, OwedReply, linger};
+use crate::server::stop::{OwedReplies, OwedReply, linger, unless_stalled};
 use crate::wire::reader::Reader;
 use crate::wire::request::{self, Header, Query, Request};
 use crate::wire::slices::Slices;
@@ -141,7 +141,7 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     }
     let (reader, writer) = stream.split();
     let incoming = &Incoming(reader.into());
-    let last_reply_at = match config {
+    let answered_at = match config {
         Some(config) if first == [HANDSHAKE_RECORD] => {
             let stream = tokio::io::join(incoming, writer);
             let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
@@ -167,13 +167,13 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
             // A fatal `unexpected_message` alert. Clients recognise it, and suggest TLS.
             let _ = stream.try_read(&mut [0; 1024]);
             let _ = stream.try_write(&[0x15, 3, 3, 0, 2, 2, 10]);
-            Nanos(0)
+            None
         }
     };
-    if broker.stopping.has_begun() {
-        let quiet_time = Duration::from_nanos(clock::now().since(last_reply_at).0);
-        let linger_time = broker.cluster.client().with_distance(LINGER_TIME);
-        linger(&mut stream, linger_time.saturating_sub(quiet_time)).await;
+    if broker.stopping.has_begun()
+        && let Some(answered_at) = answered_at
+    {
+        linger(&broker.cluster, &mut stream, answered_at).await;
     }
     // Such a node sends its clients away, and only a reset makes all of them retry. If a new connection just ends,
     // franz-go assumes wrong TLS or SASL settings, and fails its records.
@@ -183,14 +183,14 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     Some(())
 }
 
-/// Any protocol error closes the connection, as it does in Kafka. Returns when the last reply was written.
+/// Any protocol error closes the connection, as it does in Kafka. Returns [`Sender::answered_at`].
 async fn serve_requests<'a>(
     broker: &'a Broker,
     incoming: &'a Incoming<'a>,
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
     login: Login<'_>,
-) -> Nanos {
+) -> Option<Nanos> {
     let connection = Connection {
         broker,
         peer: login.peer,
@@ -212,7 +212,7 @@ async fn serve_requests<'a>(
     };
     let stop = async {
         broker.stopping.begun().await;
-        connection.owed.until_none().await;
+        unless_stalled(&broker.cluster, || incoming.progress(), connection.owed.until_none()).await;
     };
     tokio::select! {
         biased;
@@ -221,7 +221,7 @@ async fn serve_requests<'a>(
         () = stop => {}
     }
     connection.sender.on_closed();
-    connection.sender.written_at()
+    connection.sender.answered_at()
 }
 
 impl Connection<'_> {
@@ -254,6 +254,7 @@ impl Connection<'_> {
         let mut reader = BufReader::with_capacity(ALLOWANCE, reader);
         loop {
             let size = reader.read_u32().await.ok()? as usize;
+            self.sender.on_request();
             if broker.counters.is_cut_off.load(Ordering::Relaxed) {
                 return self.refuse("this node reaches no majority of the cluster");
             }
@@ -309,7 +310,6 @@ impl Connection<'_> {
                 std::future::pending::<()>().await;
             }
             let received_at = Instant::now();
-            self.sender.on_request();
             let (header, mut body) = request::decode_header(bytes.clone())
                 .map_or_else(|cause| self.refuse(&cause), Some)?;
             // The records of a Produce request must not outlast their append.
@@ -505,7 +505,10 @@ impl Connection<'_> {
                         header.error.note(&response);
                         count();
                         match header.error.get() {
-                            0 => continue,
+                            0 => {
+                                self.sender.on_unanswered();
+                                continue;
+                            }
                             // Closing is the only way to tell a producer that wants no reply.
                             _ => return None,
                         }
@@ -542,7 +545,10 @@ impl Connection<'_> {
                         _ = disconnected.changed(), if is_change(header.key) => return None,
                         frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
                         // A consumer that closes during a rebalance has queued its LeaveGroup behind this.
-                        _ = has_left.changed(), if header.key == ApiKey::JoinGroup => continue,
+                        _ = has_left.changed(), if header.key == ApiKey::JoinGroup => {
+                            self.sender.on_unanswered();
+                            continue;
+                        }
                     };
                     if let Some(producer) = announcer.filter(|_| header.error.get() == 0) {
                         announced = Some(broker.stalls.announce(producer));
@@ -553,6 +559,8 @@ impl Connection<'_> {
             drop(wait);
             count();
             let frame = self.sender.on_reply(frame)?;
+            let began_at = clock::now();
+            let was_last = self.sender.is_idle();
             charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
             let (size, written_size) = (frame.len(), Cell::new(0));
             let charge = RefCell::new(charge);
@@ -570,6 +578,7 @@ impl Connection<'_> {
                     return self.refuse("it left records unread while other consumers waited for memory");
                 }
             }
+            self.sender.on_written(began_at, size, was_last, header.key == ApiKey::Fetch);
             if is_last {
                 return None;
             }

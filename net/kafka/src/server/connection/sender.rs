@@ -4,12 +4,14 @@
 //! the reply's size, and so 0. An open socket acknowledges it, and a closed one answers with a reset, however much
 //! of its own data that socket has yet to deliver.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ringwood_core::client::relay::{Admission, OwnLeadership, Presence, Reach, Relay, SenderEvent};
+use ringwood_core::client::relay::{
+    Admission, Margins, OwnLeadership, Presence, RETRY_TIME_MIN, Reach, Relay, SenderEvent,
+};
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -29,9 +31,13 @@ pub(super) struct Sender<'a> {
     broker: &'a Broker,
     incoming: &'a Incoming<'a>,
     number: u64,
-    presence: Cell<Presence>,
-    /// When the latest bytes were written to the socket.
-    written_at: Cell<Nanos>,
+    presence: RefCell<Presence>,
+    /// The shortest round trip to the producer.
+    round_trip: Cell<Duration>,
+    /// When the latest reply was written, unless that was a reply to a fetch.
+    answered_at: Cell<Option<Nanos>>,
+    /// The requests that have begun to arrive, and whose turn has not ended.
+    open_count: Cell<usize>,
     /// The first byte of the next reply has been sent.
     has_probed: Cell<bool>,
     /// The Produce requests whose result is not known yet.
@@ -44,27 +50,52 @@ impl<'a> Sender<'a> {
             broker,
             incoming,
             number: broker.sender_count.fetch_add(1, Ordering::Relaxed),
-            presence: Cell::new(Presence::new(clock::now())),
-            written_at: Cell::new(Nanos(0)),
+            presence: RefCell::new(Presence::new(clock::now())),
+            round_trip: Cell::new(Duration::ZERO),
+            answered_at: Cell::new(None),
+            open_count: Cell::new(0),
             has_probed: Cell::new(false),
             pending_count: Cell::new(0),
         }
     }
 
-    pub(super) fn written_at(&self) -> Nanos {
-        self.written_at.get()
+    /// When the latest reply was written. `None` after a fetch, whose reply a consumer can do without.
+    pub(super) fn answered_at(&self) -> Option<Nanos> {
+        self.answered_at.get()
     }
 
-    /// A request has arrived, or has finished a wait.
+    /// The first bytes of a request have arrived.
     pub(super) fn on_request(&self) {
+        self.open_count.update(|count| count + 1);
+    }
+
+    /// A request's turn ends without a reply.
+    pub(super) fn on_unanswered(&self) {
+        self.open_count.update(|count| count - 1);
+    }
+
+    fn margins(&self) -> Margins {
+        let client = self.broker.cluster.client();
+        let retry = client.with_distance(Duration::from_nanos(RETRY_TIME_MIN.0));
+        // An acknowledgement is a round trip younger than the bytes that it is for.
+        let retry = Nanos((retry + self.round_trip.get()).as_nanos() as u64);
+        Margins { timeout: client.producer_timeout(), retry }
+    }
+
+    /// The kernel is asked only when the present proof is too old.
+    fn admit(&self, leadership: Option<OwnLeadership>) -> Admission {
         let now = clock::now();
-        let timeout = self.broker.cluster.client().producer_timeout();
-        let mut presence = self.presence.get();
-        if presence.is_in_doubt(now, timeout) && self.incoming.unsent_size() == Some(0) {
-            presence.on_delivered(self.written_at.get());
+        let mut presence = self.presence.borrow_mut();
+        if presence.has_writes()
+            && presence.is_in_doubt(now, self.margins())
+            && let Some(unsent_size) = self.incoming.unsent_size()
+            && let Some(progress) = self.incoming.progress()
+        {
+            // The records of TLS are larger than the replies, which only delays a proof.
+            presence.on_unacknowledged(unsent_size);
+            self.round_trip.set(progress.round_trip_min);
         }
-        presence.on_request(now, timeout);
-        self.presence.set(presence);
+        presence.admit(now, self.margins(), self.incoming.is_closed(), leadership)
     }
 
     pub(super) fn on_produce_started(&self) {
@@ -87,11 +118,23 @@ impl<'a> Sender<'a> {
 
     /// Call it just before a reply is written. Returns `None` if the reply contradicts the probe.
     pub(super) fn on_reply(&self, mut frame: Slices) -> Option<Slices> {
-        self.written_at.set(clock::now());
         if self.has_probed.take() && frame.copied.remove(0) != 0 {
             return None;
         }
+        self.open_count.update(|count| count - 1);
         Some(frame)
+    }
+
+    /// A reply has been handed to the kernel, from `began_at` on. `was_last` is the result of
+    /// [`is_idle`](Self::is_idle) at that time.
+    pub(super) fn on_written(&self, began_at: Nanos, size: usize, was_last: bool, is_fetch: bool) {
+        self.presence.borrow_mut().on_reply(began_at, size, was_last);
+        self.answered_at.set(if is_fetch { None } else { Some(clock::now()) });
+    }
+
+    /// Whether every request that has begun to arrive has had its turn.
+    pub(super) fn is_idle(&self) -> bool {
+        self.open_count.get() == 0
     }
 
     /// Call it now and then while the next reply waits for a batch with this relay.
@@ -119,9 +162,7 @@ impl<'a> Sender<'a> {
         let started_at = Instant::now();
         while !self.incoming.is_closed() {
             if self.incoming.unsent_size() == Some(0) {
-                let mut presence = self.presence.get();
-                presence.on_delivered(clock::now());
-                self.presence.set(presence);
+                self.presence.borrow_mut().on_probed(clock::now());
                 return Ok(true);
             }
             sleep(PAUSE_MIN.max(started_at.elapsed() / 8)).await;
@@ -139,18 +180,15 @@ pub(super) struct Prober<'a, 'connection, 'job> {
 impl Origin for Prober<'_, '_, '_> {
     async fn relay(&self, expects_reply: bool, leadership: Option<OwnLeadership>) -> Relay {
         let reach = if expects_reply { self.reach(leadership).await } else { Reach::AnyLeader };
-        let heard_at = self.sender.presence.get().heard_at();
+        let heard_at = self.sender.presence.borrow().heard_at();
         Relay { sender: self.sender.number, expects_reply, heard_at, reach }
     }
 }
 
 impl Prober<'_, '_, '_> {
     async fn reach(&self, leadership: Option<OwnLeadership>) -> Reach {
-        let sender = self.sender;
-        sender.on_request();
         loop {
-            let is_closed = sender.incoming.is_closed();
-            if let Admission::Submit(reach) = sender.presence.get().admit(is_closed, leadership) {
+            if let Admission::Submit(reach) = self.sender.admit(leadership) {
                 return reach;
             }
             let (done, probed) = oneshot::channel();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
-use ringwood_core::client::relay::{Presence, ReplyOrder};
+use ringwood_core::client::relay::{Presence, RefusedReuse, ReplyOrder};
 use ringwood_core::client::{AppendError, Message, Records, RecordsBuilder};
 use ringwood_core::id::Nanos;
 use ringwood_core::log::block::batch::{self, TRANSACTIONAL};
@@ -113,6 +113,8 @@ pub(super) struct Connection {
     pub(super) presence: Presence,
     pub(super) accepted: VecDeque<Accepted>,
     pub(super) order: ReplyOrder,
+    /// With the producer's epoch.
+    pub(super) refused_reuse: Option<(u32, RefusedReuse)>,
     pub(super) replies: VecDeque<Reply>,
 }
 
@@ -127,6 +129,7 @@ impl Connection {
             presence: Presence::new(now),
             accepted: VecDeque::new(),
             order: ReplyOrder::default(),
+            refused_reuse: None,
             replies: VecDeque::new(),
         }
     }

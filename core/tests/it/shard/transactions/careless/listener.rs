@@ -1,7 +1,8 @@
 //! A Kafka listener without I/O: it applies the rules of `client::relay` as the real one does.
 
 use ringwood_core::client::relay::{
-    Admission, Comparison, OwnLeadership, Reach, Relay, SenderEvent, compare_records,
+    Admission, Comparison, Margins, OwnLeadership, Reach, RefusedReuse, Relay, SenderEvent,
+    compare_records,
 };
 use ringwood_core::client::{AppendError, Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
@@ -13,6 +14,9 @@ use crate::support::remote::Remote;
 
 /// A listener gives up on a partition that has lacked a quorum for this long.
 const LEADERLESS_AFTER: Nanos = Nanos::from_millis(60);
+
+/// These producers retry without a pause, but a retry and a later record each take a few turns.
+const MARGINS: Margins = Margins { timeout: PRODUCER_TIMEOUT_MIN, retry: Nanos::from_millis(4) };
 
 pub(super) struct Listener {
     pub(super) remote: Remote,
@@ -72,14 +76,17 @@ impl World {
             return;
         };
         let leadership = self.listeners[connection.node].leadership;
-        connection.presence.on_request(now, PRODUCER_TIMEOUT_MIN);
-        let mut admission = connection.presence.admit(false, leadership);
+        if !connection.is_closed_by_producer {
+            connection.presence.on_unacknowledged(0);
+        }
+        let mut admission = connection.presence.admit(now, MARGINS, false, leadership);
         if admission == Admission::Probe {
             self.counts.probes += 1;
-            if !connection.is_closed_by_producer {
-                connection.presence.on_delivered(now);
+            let is_closed = connection.is_closed_by_producer;
+            if !is_closed {
+                connection.presence.on_probed(now);
             }
-            admission = connection.presence.admit(connection.is_closed_by_producer, leadership);
+            admission = connection.presence.admit(now, MARGINS, is_closed, leadership);
         }
         let Admission::Submit(reach) = admission else { panic!("a probe decides") };
         // Kafka stores such a request too.
@@ -111,6 +118,11 @@ impl World {
             options.conditions.operation = Operation::Sequenced;
             options.conditions.is_transactional = true;
             options.sequencing = Sequencing { producer, epoch, sequence: request.sequence };
+            if let Some((refused_epoch, refused)) = connection.refused_reuse
+                && refused_epoch == epoch
+            {
+                options.conditions.reuses = refused.reusable_offset_max(request.sequence);
+            }
         }
         self.request_count += 1;
         let token = self.request_count;
@@ -171,8 +183,13 @@ impl World {
             }
             Some(Err(_)) => Reply::Retry,
         };
-        if oldest.request.epoch.is_some() {
+        if let Some(epoch) = oldest.request.epoch {
             let sequences = oldest.request.sequences();
+            if reply == Reply::Refused {
+                let refused =
+                    RefusedReuse { sequence: sequences.start, end: self.log.len() as u64 };
+                connection.refused_reuse = Some((epoch, refused));
+            }
             if reply == Reply::Retry {
                 connection.order.on_failure(sequences);
             } else if reply == Reply::Stored && !connection.order.on_stored(sequences) {
@@ -181,5 +198,7 @@ impl World {
         }
         connection.accepted.pop_front();
         connection.replies.push_back(reply);
+        let is_last = connection.accepted.is_empty() && connection.unread.is_empty();
+        connection.presence.on_reply(now, 1, is_last);
     }
 }

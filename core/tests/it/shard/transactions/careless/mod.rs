@@ -30,6 +30,8 @@ struct Counts {
     abandoned: u32,
     comparisons: u32,
     conflicts: u32,
+    /// The commits that followed a refusal in the same epoch.
+    reused: u32,
     committed: u32,
 }
 
@@ -194,7 +196,12 @@ impl World {
 fn play(seed: u64) -> Result<Counts, String> {
     let mut world = World::new(seed);
     let mut plain = [1, 2, 3].map(Plain::new);
-    let mut transactional = [4, 5, 6].map(Transactional::new);
+    let mut transactional = [
+        Transactional::new(4),
+        Transactional::new(5),
+        Transactional::new(6),
+        Transactional::keeping_epoch(7),
+    ];
     for _ in 0..TURN_COUNT {
         world.disturb();
         plain.iter_mut().for_each(|producer| producer.turn(&mut world));
@@ -208,6 +215,9 @@ fn play(seed: u64) -> Result<Counts, String> {
 
     plain.iter().try_for_each(|producer| world.check_order(producer))?;
     world.committed.iter().try_for_each(|transaction| world.check_whole(transaction))?;
+    if let Some(stuck) = transactional.iter().find(|producer| producer.refusal_count > 20) {
+        return Err(format!("stuck: producer {} is refused again and again", stuck.id));
+    }
     world.counts.committed = world.committed.len() as u32;
     Ok(world.counts)
 }
@@ -224,6 +234,7 @@ fn committed_transactions_are_whole_and_acknowledged_records_in_order() {
             && is_exercised(|run| run.abandoned)
             && is_exercised(|run| run.comparisons)
             && is_exercised(|run| run.conflicts)
+            && is_exercised(|run| run.reused)
             && is_exercised(|run| run.committed),
         "{runs:?}"
     );

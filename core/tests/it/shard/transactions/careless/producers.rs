@@ -62,6 +62,10 @@ pub(super) struct Transactional {
     unacknowledged: VecDeque<Produce>,
     has_failed: bool,
     needs_epoch: bool,
+    /// Like kafkajs, it never takes a new epoch. Its transactions have one record.
+    keeps_epoch: bool,
+    /// The refusals since its last commit.
+    pub(super) refusal_count: u32,
     first_offset: u64,
 }
 
@@ -120,6 +124,10 @@ impl Transactional {
         Self { id, ..Self::default() }
     }
 
+    pub(super) fn keeping_epoch(id: u8) -> Self {
+        Self { id, keeps_epoch: true, ..Self::default() }
+    }
+
     pub(super) fn turn(&mut self, world: &mut World) {
         match self.phase {
             Phase::Idle => self.take_step(world, Operation::Begin),
@@ -147,8 +155,10 @@ impl Transactional {
             Operation::Commit => {
                 let values = std::mem::take(&mut self.values);
                 world.committed.push(Committed { values, offsets: self.first_offset..offset });
+                world.counts.reused += u32::from(self.keeps_epoch && self.refusal_count > 0);
+                self.refusal_count = 0;
             }
-            _ if std::mem::take(&mut self.needs_epoch) => {
+            _ if std::mem::take(&mut self.needs_epoch) && !self.keeps_epoch => {
                 self.epoch += 1;
                 self.sequence = 0;
             }
@@ -163,8 +173,10 @@ impl Transactional {
         // A program may send the unacknowledged records of an aborted transaction again, with the same timestamps.
         if self.unacknowledged.is_empty() || world.cluster.below(2) == 0 {
             self.unacknowledged.clear();
-            for _ in 0..1 + world.cluster.below(3) {
-                let count = 1 + world.cluster.below(4) as u32 / 3;
+            let batch_count = if self.keeps_epoch { 1 } else { 1 + world.cluster.below(3) };
+            for _ in 0..batch_count {
+                let count =
+                    if self.keeps_epoch { 1 } else { 1 + world.cluster.below(4) as u32 / 3 };
                 let numbers = self.last_number..self.last_number + count;
                 self.last_number += count;
                 let values = numbers.map(|number| Value { producer: self.id, number, attempt: 0 });
@@ -189,7 +201,10 @@ impl Transactional {
                 self.sequence = self.sequence.max(request.sequences().end);
                 self.unacknowledged.retain(|batch| batch.sequence >= self.sequence);
             }
-            Some(Event::Reply(_, Reply::Refused)) => self.needs_epoch = true,
+            Some(Event::Reply(_, Reply::Refused)) => {
+                self.needs_epoch = true;
+                self.refusal_count += 1;
+            }
             Some(Event::Reply(_, Reply::Retry) | Event::TimedOut) => self.has_failed = true,
             None => {}
         }
