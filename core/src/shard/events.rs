@@ -60,6 +60,7 @@ impl Shard {
             RaftEvent::Committed { index, term } => {
                 self.repair.on_committed(slot);
                 self.replication().note_outpaced(slot, index);
+                self.replication().announce_commit(slot);
                 self.requests().on_committed(slot, index, term);
             }
             RaftEvent::HeartbeatDue => self.peers.liveness.heartbeat_now(now),

@@ -8,7 +8,9 @@ use crate::frame::peer::{
 use crate::frame::v2::{self, GroupTerm, Terms};
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
 use crate::limits::GROUP_COUNT_MAX;
+use crate::shard::common::Slot;
 use crate::shard::peers::PeerTimings;
+use crate::topology::CATALOG;
 use crate::{InlineVec, raft};
 
 impl Replication<'_> {
@@ -98,6 +100,19 @@ impl Replication<'_> {
                     && body_ack.commit.to_native() == beat.commit.0;
                 self.replicas.quiescence.ack(slot, from, knows_all.then_some(beat), sent_at);
             }
+        }
+    }
+
+    /// Followers learn of a commit from the next append or heartbeat. An idle node sends neither for long, so its
+    /// followers' readers would wait.
+    pub(crate) fn announce_commit(&mut self, slot: Slot) {
+        let group = &self.replicas.groups[slot];
+        if self.peers.liveness.is_idle(self.cx.now)
+            && group.raft().is_leader()
+            && group.id() != CATALOG
+        {
+            self.replicas.groups.set_beat_urgent(slot);
+            self.peers.liveness.heartbeat_now(self.cx.now);
         }
     }
 
