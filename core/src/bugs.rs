@@ -247,6 +247,14 @@ UncommittedFenceIgnored,
     AbandonedBatchForwarded,
     /// A listener acknowledges a batch directly behind one that its producer has to send again.
     AcknowledgedBehindFailure,
+    /// A partition's held pages are used at any offset that its consumer names.
+    FetchKeepsPagesAfterSeek,
+    /// A fetch session ignores a changed position.
+    FetchIgnoresPosition,
+    /// A response's charge leaves out the reads in flight.
+    FetchReadsUncharged,
+    /// After kept records, a response takes a stored batch that starts below them.
+    FetchOffsetsGoBack,
 }
 
 #[cfg(feature = "bugs")]

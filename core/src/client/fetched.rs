@@ -426,6 +426,14 @@ pub struct StoredMessage {
     pub message: Message,
 }
 
+impl StoredMessage {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(offset: u64, term: u64, message: Message) -> Self {
+        Self { offset, term, message }
+    }
+}
+
 /// Why fetched blocks are invalid. None of their records may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadBlocks {

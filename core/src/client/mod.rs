@@ -42,6 +42,7 @@ mod rpc;
 mod sealed;
 mod session;
 mod submit;
+mod subscriptions;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -91,6 +92,7 @@ use requests::RequestKind;
 use retry::Jitter;
 use rpc::Rpc;
 use session::Session;
+use subscriptions::Subscriptions;
 use survey::Survey;
 
 /// The minimum delay of a log's timer, so that a timer with nothing to do cannot spin.
@@ -116,6 +118,7 @@ pub struct Client {
     /// Logs that lacked room while the client was busy.
     gathering: VecDeque<GroupId>,
     surveys: Vec<Survey>,
+    subscriptions: Subscriptions,
     pauses: Option<PauseWatch>,
     stopped: bool,
     stops_on_failure: bool,
@@ -147,6 +150,7 @@ impl Client {
             changed: VecDeque::new(),
             gathering: VecDeque::new(),
             surveys: Vec::new(),
+            subscriptions: Subscriptions::default(),
             pauses: None,
             stopped: false,
             stops_on_failure: false,
@@ -533,6 +537,7 @@ impl Client {
             return;
         }
         self.rpc.on_closed(connection);
+        self.subscriptions.on_closed(connection, effects);
         for log in self.logs.values_mut() {
             log.on_closed(now, connection);
         }
@@ -555,6 +560,7 @@ impl Client {
         for connection in self.session.connections() {
             effects.push(Effect::Close { connection });
             self.rpc.on_closed(connection);
+            self.subscriptions.on_closed(connection, effects);
             let now = self.now;
             self.session.on_closed(now, connection, LinkFault::Stopped);
         }

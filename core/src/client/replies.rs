@@ -8,6 +8,7 @@ use super::retry::RoleReport;
 use super::rpc::Purpose;
 use super::sealed::Reply;
 use super::session::read_refused;
+use super::subscriptions::is_subscription;
 use super::{AppendError, Client, Effect, Effects, LinkFault};
 use crate::frame::client::{ArchivedAppendReply, ArchivedFetchReply, Status};
 use crate::frame::code::FetchOutcome;
@@ -53,6 +54,11 @@ impl Client {
         let source = Source { connection, from };
         let handled = match message {
             Wire::AppendReply(reply) => self.on_append_reply(now, source, reply, effects),
+            Wire::FetchReply(reply) if is_subscription(reply.request.to_native()) => {
+                let payload = FetchPayload { received: frame.payload(), shared };
+                self.on_subscription_reply(connection, reply, payload, effects);
+                Some(())
+            }
             Wire::FetchReply(reply) if reply.outcome == v2::DENIED => {
                 let request = reply.request.to_native();
                 self.on_denied(now, connection, request, Some(reply), effects)

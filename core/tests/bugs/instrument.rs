@@ -62,6 +62,11 @@ impl Instrument {
             Bug::ReusedSequenceAcknowledged
             | Bug::AbandonedBatchForwarded
             | Bug::AcknowledgedBehindFailure => None,
+            // Caught by the seeded runs in `net/kafka/src/api/fetch/planner/tests`.
+            Bug::FetchKeepsPagesAfterSeek
+            | Bug::FetchIgnoresPosition
+            | Bug::FetchReadsUncharged
+            | Bug::FetchOffsetsGoBack => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
             // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.

@@ -101,6 +101,26 @@ impl Remote {
         self.client.fetch(now, group, token, request, (isolation, 0), &mut self.effects);
     }
 
+    /// Each reply goes to `fetches`, and replaces the one before.
+    pub(crate) fn subscribe(
+        &mut self,
+        group: GroupId,
+        token: u64,
+        from: u64,
+        isolation: Isolation,
+    ) {
+        self.client.subscribe(group, token, Offset(from), isolation, &mut self.effects);
+    }
+
+    pub(crate) fn unsubscribe(&mut self, token: u64) {
+        self.client.unsubscribe(token, &mut self.effects);
+    }
+
+    /// The frames that the client has yet to deliver.
+    pub(crate) fn unsent_count(&self) -> usize {
+        self.links.values().map(|link| link.unsent.len()).sum()
+    }
+
     pub(crate) fn trim(&mut self, now: Nanos, group: GroupId, before: u64, fence: u64) {
         self.client.trim(now, group, before, Offset(before), fence, &mut self.effects);
     }

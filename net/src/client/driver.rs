@@ -15,13 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_core::IdMap;
 use ringwood_core::client::{
-    Client as Core, Cluster, Effect, Effects, FetchedBlocks, Input, LinkFault, NodeReport, Outcome,
+    Client as Core, Cluster, Effect, Effects, FetchedBlocks, Input, Isolation, LinkFault,
+    NodeReport, Outcome,
 };
 use ringwood_core::frame::Kind;
 use ringwood_core::frame::refusal::Refusal;
 use ringwood_core::frame::v2::{Message, Received};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, Offset};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -30,6 +31,7 @@ use super::link::{Link, Read};
 use super::open_batch::OpenBatch;
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
+use super::read::Update;
 use super::stream::Upload;
 use super::{AppendError, NotCommittedReason};
 use crate::clock;
@@ -54,6 +56,13 @@ enum Waiter {
     Survey(oneshot::Sender<Vec<NodeReport>>),
 }
 
+/// The recipient of a subscription's replies.
+struct Subscriber {
+    group: GroupId,
+    isolation: Isolation,
+    updates: mpsc::UnboundedSender<Update>,
+}
+
 /// The client's background task.
 pub(super) struct Driver {
     core: Core,
@@ -61,6 +70,8 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     links: IdMap<ConnectionId, Link>,
     waiters: IdMap<u64, Waiter>,
+    /// The subscriptions are no waiters, because the client does not expect their next replies.
+    subscribers: IdMap<u64, Subscriber>,
     next_token: u64,
     /// Logs with batches that have not been submitted to `core` yet.
     queues: Vec<Arc<LogQueue>>,
@@ -110,6 +121,7 @@ impl Driver {
             shared,
             links: IdMap::default(),
             waiters: IdMap::default(),
+            subscribers: IdMap::default(),
             next_token: 0,
             queues: Vec::new(),
             blocked: IdMap::default(),
@@ -157,6 +169,8 @@ impl Driver {
                 Command::Cancel { group, token } => {
                     if self.waiters.remove(&token).is_some() {
                         self.core.cancel(group, token);
+                    } else if self.subscribers.remove(&token).is_some() {
+                        self.core.unsubscribe(token, &mut self.effects);
                     }
                     continue;
                 }
@@ -185,6 +199,11 @@ impl Driver {
                     }
                     let ends_at_close = request.wait > Nanos(0) || reader > 0;
                     (Waiter::Fetch { answer, group, borrows, ends_at_close }, Input::Tick)
+                }
+                Command::Subscribe { group, from, isolation, updates } => {
+                    self.subscribers.insert(token, Subscriber { group, isolation, updates });
+                    self.core.subscribe(group, token, from, isolation, &mut self.effects);
+                    continue;
                 }
                 Command::Transfer { group, to, answer } => {
                     (Waiter::Transfer(answer), Input::Transfer { group, token, to })
@@ -403,6 +422,8 @@ impl Driver {
                             if borrows { it } else { it.into_owned() }
                         });
                         let _ = answer.send(result.map_err(failed));
+                    } else {
+                        self.pass_update(token, result.ok());
                     }
                 }
                 Effect::Transferred { token, result } => {
@@ -425,6 +446,18 @@ impl Driver {
         }
         if !self.settled.is_empty() {
             self.shared.recycle(&mut self.settled);
+        }
+    }
+
+    /// `None` ends the subscription.
+    fn pass_update(&mut self, token: u64, blocks: Option<FetchedBlocks>) {
+        let Some(Subscriber { group, isolation, updates }) = self.subscribers.get(&token) else {
+            return;
+        };
+        let has_ended = blocks.is_none();
+        let _ = updates.send(Update { log: *group, isolation: *isolation, token, blocks });
+        if has_ended {
+            self.subscribers.remove(&token);
         }
     }
 

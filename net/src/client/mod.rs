@@ -85,7 +85,9 @@ pub use error::{ConnectError, FetchError, TransferError};
 pub use pending::Pending;
 pub(crate) use read::Cause;
 #[doc(hidden)]
-pub use read::{Bounds, Cursor, Decode, Ends, Page, Pages, ReadRequest, Scan};
+pub use read::{
+    Bounds, Cursor, Decode, Ends, Page, Pages, ReadRequest, Scan, Subscription, Update,
+};
 pub use read::{FetchSet, Fetched, Messages, Record, ResolveError, Start, Tail};
 #[doc(inline)]
 pub use ringwood_core::client::{

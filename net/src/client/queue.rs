@@ -24,13 +24,14 @@ use ringwood_core::frame::v2::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_FRAGMENT_SIZE};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::calls::Calls;
 use super::error::Failed;
 use super::lease::Keeper;
 use super::open_batch::{OpenBatch, Spares};
 use super::pending::Pending;
+use super::read::Update;
 use super::room::Room;
 use crate::clock;
 use crate::threading::lock;
@@ -228,6 +229,12 @@ pub(super) enum Command {
         fails_fast: bool,
         borrows: bool,
         answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
+    },
+    Subscribe {
+        group: GroupId,
+        from: Offset,
+        isolation: ringwood_core::client::Isolation,
+        updates: mpsc::UnboundedSender<Update>,
     },
     Transfer {
         group: GroupId,

@@ -26,6 +26,19 @@ pub(in crate::client) struct FetchPayload<'a> {
     pub(in crate::client) shared: Option<&'a [Bytes]>,
 }
 
+impl FetchPayload<'_> {
+    /// The blocks of a [`Fetched`]. Shared ones go beside the effect, and leave it empty.
+    pub(in crate::client) fn into_blocks(self, token: u64, effects: &mut Effects) -> Bytes {
+        match self.shared {
+            Some(slices) => {
+                effects.share(token, slices);
+                Bytes::new()
+            }
+            None => self.received.contiguous().into_owned().into(),
+        }
+    }
+}
+
 impl Requests {
     /// Passes a reply to the request with `token`, if its current attempt was sent on `connection`. A request
     /// that has produced an effect is over.
@@ -108,13 +121,7 @@ impl Requests {
                     return served;
                 }
                 FetchOutcome::Ok => {
-                    let blocks = match payload.shared {
-                        Some(slices) => {
-                            effects.share(token, slices);
-                            Bytes::new()
-                        }
-                        None => payload.received.contiguous().into_owned().into(),
-                    };
+                    let blocks = payload.into_blocks(token, effects);
                     let known =
                         pending.lost_blocks.as_ref().map(|lost_blocks| lost_blocks.end_offset);
                     let end_offset = known.map_or(end_offset, |known| known.max(end_offset));

@@ -17,6 +17,10 @@ pub(crate) const UNAVAILABLE_RETRY_US: u32 = 10_001;
 /// The delay in a `busy` reply whose fetch has waited in line. The node is serving others, and keeps the reader's place.
 pub(crate) const IN_LINE_RETRY_US: u32 = 1;
 
+/// A bit of `Fetch::mode`, from wire version 7 on. After each `ok` reply, the fetch continues at the log's end. With a
+/// wait of 0, it ends the subscription that has its request id, and gets no reply.
+pub(crate) const MODE_SUBSCRIPTION: u8 = 0x40;
+
 /// A bit of the reader's field. Such a fetch gets no blocks if the first exceeds its `size_max`.
 pub const STRICT: u16 = 1 << 15;
 

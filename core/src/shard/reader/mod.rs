@@ -19,7 +19,7 @@ pub(super) use load::ReadResult;
 pub(super) use locate::{Corruption, Job, Want};
 pub(super) use purpose::{
     BlockQuery, ChecksumReport, FetchRequest, FragmentStep, HeadLoad, Origin, Purpose, RawPurpose,
-    Recipient,
+    Recipient, ReportedBounds,
 };
 
 use std::collections::{BTreeMap, VecDeque};

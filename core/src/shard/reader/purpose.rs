@@ -57,6 +57,15 @@ pub(crate) struct FetchRequest {
     pub(crate) reader: u16,
     /// It takes no first block above `size_max`.
     pub(crate) is_strict: bool,
+    /// Set for a subscription, which gets a reply whenever the log's bounds differ from these.
+    pub(crate) reported: Option<ReportedBounds>,
+}
+
+/// The bounds in a subscription's latest reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReportedBounds {
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
 }
 
 impl FetchRequest {

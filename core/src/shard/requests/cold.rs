@@ -47,6 +47,10 @@ impl Requests<'_> {
         let outcome = match group.archived().copied() {
             Some(it) if want.is_reached(it.start, 0) => FetchOutcome::Trimmed,
             Some(archived) if want.is_reached(archived.head.last.end, archived.head.last.index) => {
+                // Such a fetch only checks its offset.
+                if !request.takes(1) {
+                    return self.reply_fetch(slot, &request, FetchOutcome::Ok);
+                }
                 return self.cx.ask(Request::ColdRead(Box::new(ColdRead {
                     group: group.id(),
                     archived,

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::admission::Verdict;
 use super::fragments::cut_at_large;
+use super::subscriptions::has_news;
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
@@ -11,8 +12,8 @@ use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
 use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, reader_of};
-use crate::frame::v2::{LEASE_READ_MODE, VERSION_3};
+use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, MODE_SUBSCRIPTION, reader_of};
+use crate::frame::v2::{LEASE_READ_MODE, VERSION_3, VERSION_7};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::line::Claim;
@@ -101,7 +102,11 @@ impl Requests<'_> {
                 true => Isolation::of(frame),
                 false => Isolation::None,
             },
+            reported: None,
         };
+        if body.mode & MODE_SUBSCRIPTION != 0 && version >= VERSION_7 {
+            return self.on_subscription(slot, request, wait > Nanos(0));
+        }
 
         if request.mode != ReadMode::Linearizable || bugs::is_on(Bug::ReadWithoutQuorum) {
             self.serve_fetch(slot, request);
@@ -151,7 +156,7 @@ impl Requests<'_> {
     }
 
     /// Takes a fetch that needs no further confirmation. If there are records for it, it waits for its turn.
-    fn serve_fetch(&mut self, slot: Slot, request: FetchRequest) {
+    pub(super) fn serve_fetch(&mut self, slot: Slot, request: FetchRequest) {
         let group = &self.replicas.groups[slot];
         let is_fragment = request.isolation == Isolation::Fragment;
         let has_records = (group.start()..readable_end(group, &request)).contains(&request.from);
@@ -266,7 +271,7 @@ impl Requests<'_> {
             if let Some(blocks) = self.reader().fetch(slot, request, last) {
                 self.reply_blocks(slot, &request, blocks);
             }
-        } else if request.deadline <= self.cx.now {
+        } else if request.deadline <= self.cx.now || has_news(group, &request) {
             self.reply_fetch(slot, &request, FetchOutcome::Ok);
         } else if self.requests.logs[slot].waiting.len() >= FETCH_WAITING_MAX {
             self.reply_fetch(slot, &request, FetchOutcome::Busy);
@@ -289,6 +294,7 @@ impl Requests<'_> {
                 let leaderless = request.mode != ReadMode::AnyReplica && !is_leader;
                 request.from < readable_end(group, request)
                     || request.deadline <= self.cx.now
+                    || has_news(group, request)
                     || leaderless
                     || is_stopped
             })
@@ -362,6 +368,7 @@ impl Requests<'_> {
         }
         let effect = reply.into_effect(Some(payload), &mut self.cx.encoder);
         self.cx.effects.push(effect);
+        self.continue_subscription(slot, request);
     }
 
     pub(super) fn reply_fetch(
@@ -377,6 +384,9 @@ impl Requests<'_> {
         let payload = stability.iter().map(|it| it.encode().into()).collect();
         let frame = self.cx.encoder.frame_with_blocks(&reply, payload);
         self.cx.reply_frame(request.connection, frame);
+        if outcome == FetchOutcome::Ok {
+            self.continue_subscription(slot, request);
+        }
     }
 
     pub(super) fn fetch_reply(

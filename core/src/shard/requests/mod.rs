@@ -15,6 +15,7 @@ mod import;
 mod readmission;
 mod repeats;
 mod retries;
+mod subscriptions;
 mod throttle;
 mod tier;
 mod transactions;

@@ -4,10 +4,7 @@
 //! sees the records of the groups and topics that it may read.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
@@ -17,32 +14,30 @@ use ringwood_core::catalog::access::KAFKA_GROUPS_LOG as LOG;
 use ringwood_core::client::{Isolation, Part};
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::NO_TIMESTAMP;
-use ringwood_net::client::{FetchError, StoredMessage};
-use tokio::time::{Instant, sleep};
+use ringwood_core::log::transactions::{Marker, OpenTransaction, Ticket};
+use ringwood_net::client::{FetchError, Message, StoredMessage};
 
-use crate::RETRY_PAUSE;
-use crate::api::fetch::{Fetched, Fetcher, MEMORY_DIVISOR, WAIT_MAX};
 use crate::api::metadata::{describe_partition, metadata};
 use crate::api::offsets::{EARLIEST, EARLIEST_LOCAL, HIGHEST_TIMESTAMP, LATEST};
 use crate::budget::Budget;
-use crate::budget::Charge;
 use crate::cluster::Cluster;
+use crate::cluster::found::{Found, Offsets};
 use crate::cluster::partition::{Partition, request};
-use crate::cluster::tails::Alarm;
 use crate::coordinator::view::{self, STRIDE};
 use crate::options::Options;
 use crate::security::access::{Operation, User};
 use crate::topic::names::OFFSETS_TOPIC;
-use crate::wire::request::{ByPartition, Fetch, Metadata, TopicRef};
-use crate::wire::slices::Slices;
-use crate::wire::{Code, batch, code, code_of, text};
+use crate::wire::request::{ByPartition, Metadata, TopicRef};
+use crate::wire::{Code, code, code_of, text};
 
 /// The bytes of the log that are read at a time. Each key repeats its group, so the view's are more.
 const READ_SIZE: usize = 128 << 10;
 /// The records before the log's end in which the search for the last visible one starts.
 const WINDOW_COUNT: u64 = 64;
 /// Turns the clients' checks of epochs off.
-const NO_EPOCH: i32 = -1;
+pub(crate) const NO_EPOCH: i32 = -1;
+/// About the size of an encoded record without its key and value.
+const RECORD_SIZE_MIN: usize = 16;
 
 /// The visible records of one read. All offsets are those of the view.
 struct Scan {
@@ -53,7 +48,7 @@ struct Scan {
 
 /// Like [`Cluster::viewed_log`], but first learns of a log that another listener has created. For a user
 /// without the right it is an ordinary topic, which the handler then denies.
-async fn find_viewed_log(
+pub(crate) async fn find_viewed_log(
     cluster: &Cluster,
     user: &User,
     operation: Operation,
@@ -244,83 +239,53 @@ async fn read_visible(
     })
 }
 
-/// A request for further topics waits only for those, and only until the view is to be read again.
-pub(crate) async fn fetch_with_view(
-    fetcher: &mut Fetcher<'_>,
-    user: &User,
-    mut request: Fetch,
-    alarm: Option<&Alarm>,
-    memory: &mut Charge,
-) -> Fetched {
-    let (cluster, budget, mut found) = (fetcher.cluster, fetcher.budget, None);
-    for (topic, _) in &request.topics {
-        if found.is_none() {
-            found = find_viewed_log(cluster, user, Operation::Read, topic)
-                .await
-                .map(|log| (topic.clone(), log));
-        }
-    }
-    let Some((topic, log)) = found else {
-        return fetcher.fetch(user, request, alarm, memory).await;
-    };
-    let positions = request.topics.extract_if(.., |it| it.0 == topic);
-    let positions = BTreeMap::from_iter(positions.flat_map(|it| it.1));
-    let is_alone = request.topics.is_empty() && alarm.is_none();
-    let waits = is_alone && request.size_min > 0;
-    let deadline = Instant::now() + request.wait.min(WAIT_MAX) * u32::from(waits);
-    *memory = budget.admit_records(&user.owner).await;
-    let (mut partitions, mut all_records) = (Vec::new(), Vec::new());
-    for (index, position) in positions {
-        let room = (memory.available() / MEMORY_DIVISOR).min(request.size_max);
-        let size = room.min(position.size_max);
-        let read = match u64::try_from(position.offset) {
-            _ if index != 0 => Err(Code::UnknownTopicOrPartition),
-            Ok(from) => read_view(cluster, budget, user, log, from, size, deadline).await,
-            Err(_) => Err(Code::OffsetOutOfRange),
-        };
-        let data = PartitionData::default().with_error_code(code(&read));
-        let (records, end) = read.unwrap_or((Slices::default(), -1));
-        let data = data.with_high_watermark(end).with_last_stable_offset(end);
-        partitions.push(data.with_log_start_offset(end.min(0)).with_partition_index(index));
-        all_records.push(records);
-    }
-    let size: usize = all_records.iter().map(Slices::memory_size).sum();
-    request.wait = match size > 0 || is_alone {
-        true => Duration::ZERO,
-        false => request.wait.min(RETRY_PAUSE),
-    };
-    request.size_max = request.size_max.saturating_sub(size);
-    fetcher.counters.viewed.fetch_add(size as u64, Ordering::Relaxed);
-    let mut fetched = fetcher.fetch(user, request, alarm, memory).await;
-    fetched.records.append(&mut all_records);
-    memory.set(fetched.records.iter().map(Slices::memory_size).sum());
-    let (name, id) = topic.fields();
-    let topic = FetchableTopicResponse::default().with_topic(text(name));
-    fetched.response.responses.push(topic.with_topic_id(id).with_partitions(partitions));
-    fetched
-}
-
-/// Returns the batches and the high watermark. It polls, so that a waiting reader holds no memory.
-async fn read_view(
+/// Reads the view from offset `from`. With `end`, it reads records again that an earlier page had up to there.
+pub(crate) async fn read_view(
     cluster: &Cluster,
     budget: &Budget,
     user: &User,
     log: GroupId,
     from: u64,
-    size: usize,
-    deadline: Instant,
-) -> Result<(Slices, i64), Code> {
+    end: Option<u64>,
+) -> Result<Found, Code> {
     let mut scan = read_visible(cluster, budget, user, log, from).await?;
-    while scan.next == from && Instant::now() < deadline {
-        sleep(RETRY_PAUSE.min(deadline - Instant::now())).await;
-        scan = read_visible(cluster, budget, user, log, from).await?;
+    if let Some(end) = end {
+        while scan.next < end {
+            let further = read_visible(cluster, budget, user, log, scan.next).await?;
+            if further.next == scan.next {
+                return Err(Code::OffsetOutOfRange);
+            }
+            scan.messages.extend(further.messages);
+            scan.next = further.next;
+        }
+        scan.messages.retain(|stored| stored.offset < end);
+        scan.next = end;
     }
-    let (mut records, needs_one) = (Slices::default(), true);
-    let last_end = scan.messages.last().map_or(from, |it| it.offset + 1);
-    let format = batch::Format { leader_epoch: NO_EPOCH, ..batch::Format::default() };
-    let (part, limit) = (Part::Messages(scan.messages), batch::Limit { size, needs_one });
-    if batch::append(&part, from, limit, format, &mut records) == last_end && last_end < scan.next {
-        batch::skip(scan.next - 1, format, &mut records);
+    let size: usize = scan.messages.iter().map(|it| RECORD_SIZE_MIN + it.message.size()).sum();
+    let visible_end = scan.messages.last().map_or(from, |last| last.offset + 1);
+    let mut parts = Vec::new();
+    if !scan.messages.is_empty() {
+        parts.push(Part::Messages(scan.messages));
     }
-    Ok((records, scan.end.cast_signed()))
+    if visible_end < scan.next {
+        parts.push(skip(scan.next - 1));
+    }
+    let offsets = Offsets { first: Some(0), stable_end: scan.end, end: scan.end };
+    Ok(Found::new(from, offsets, parts, RECORD_SIZE_MIN + size))
+}
+
+/// Moves a consumer past this offset with a commit marker, which it hides. librdkafka takes a response with
+/// only an empty batch for one whose record did not fit.
+fn skip(offset: u64) -> Part {
+    let marker = Marker {
+        offset,
+        transaction: OpenTransaction { producer: 0, epoch: 0, first_offset: offset },
+        is_commit: true,
+        ticket: Ticket::default(),
+        stable_end: offset,
+        previous_abort: None,
+        earlier_abort: None,
+    };
+    let stored = StoredMessage::new(offset, 0, Message::default());
+    Part::Marker(Box::new((marker, stored)))
 }

@@ -3,15 +3,13 @@
 
 mod pool;
 pub(crate) mod throttle;
-mod turns;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Semaphore;
 
-pub(crate) use self::pool::{Charge, Owner, Pool};
-use crate::lock;
+pub(crate) use self::pool::{Charge, Owner, Pool, Turn};
 
 const MIB: usize = 1 << 20;
 /// What an array element of a request takes once it is decoded and answered.
@@ -30,16 +28,10 @@ pub(crate) struct Budget {
     pub(crate) replies: Arc<Pool>,
     /// The partitions of fetch sessions. Nothing waits for it: a consumer does without a session instead.
     pub(crate) sessions: Arc<Pool>,
-    /// Records in unsent Fetch replies, and the reads in flight for them. Consumers that are behind take turns at it.
+    /// Records in unsent Fetch replies, and the reads in flight for them. Consumers take turns at it.
     pub(crate) records: Arc<Pool>,
-    /// The same for responses that start with a large record, so that slow readers of those hold up no others.
-    /// It also holds the pages that connections keep for their next fetches.
-    large_records: Arc<Pool>,
-    /// The same for consumers at the end, while `records` is used up. It takes no record beyond a response's limits.
-    /// Consumers that have answered a probe may use half of it.
-    small_records: Arc<Pool>,
-    /// Those among the replies whose consumers have stopped reading.
-    stalled: Arc<Pool>,
+    /// Pages that wait for a consumer's next fetch. Nothing waits for it: the consumer reads them again instead.
+    pub(crate) pages: Arc<Pool>,
     consumer_count: AtomicU64,
     /// Reads for the view of `__consumer_offsets`, of about 1 MiB each.
     pub(crate) reads: Semaphore,
@@ -64,11 +56,9 @@ impl Budget {
             producers: Pool::new(16 * unit, 8 * unit),
             appends: Pool::new(64 * unit, 8 * unit),
             replies: Pool::new(28 * unit, 14 * unit),
-            sessions: Pool::new(12 * unit, 8 * unit),
+            sessions: Pool::new(20 * unit, 14 * unit),
             records: Pool::new(64 * unit, 32 * unit),
-            large_records: Pool::new(24 * MIB, 12 * MIB),
-            small_records: Pool::new(8 * unit, 4 * unit),
-            stalled: Pool::new(16 * unit, 16 * unit),
+            pages: Pool::new(24 * MIB, 12 * MIB),
             consumer_count: AtomicU64::new(0),
             reads: Semaphore::new(4),
             searches: Semaphore::new(4),
@@ -85,7 +75,7 @@ pub struct Gauges(Vec<(&'static str, Arc<Pool>)>);
 impl Gauges {
     /// Each share's name, used bytes and limit.
     pub fn read(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
-        self.0.iter().map(|(name, pool)| (*name, lock(&pool.usage).total, pool.limit))
+        self.0.iter().map(|(name, pool)| (*name, pool.used_size(), pool.limit))
     }
 }
 
@@ -98,24 +88,20 @@ impl Budget {
             ("replies", &self.replies),
             ("sessions", &self.sessions),
             ("records", &self.records),
-            ("large_records", &self.large_records),
-            ("small_records", &self.small_records),
+            // These two labels are released. The second share no longer exists.
+            ("large_records", &self.pages),
+            ("small_records", &Pool::new(0, 0)),
         ];
         Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
     }
 
-    /// Whether a request may hold this charge for a time that its client chooses. Such requests thus leave half
-    /// of a share, half of their user's part, and the whole reserve to others.
-    pub(crate) fn allows_waiting(&self, charge: &Charge) -> bool {
-        let (pool, usage) = (&charge.pool, lock(&charge.pool.usage));
-        let own = usage.by_owner.get(&charge.owner).copied().unwrap_or(0);
-        !self.is_reserve(charge) && usage.total <= pool.limit / 2 && own <= pool.owner_limit / 2
+    /// A number for the queues of readers.
+    pub(crate) fn new_consumer(&self) -> u64 {
+        self.consumer_count.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Whether a share that stalled connections can hold is nearly used up.
     pub(crate) fn is_scarce(&self, owner: &Owner) -> bool {
-        [&self.requests, &self.replies, &self.records, &self.large_records, &self.small_records]
-            .iter()
-            .any(|pool| pool.free(owner) < pool.owner_limit / 4)
+        [&self.requests, &self.replies].iter().any(|pool| pool.free(owner) < pool.owner_limit / 4)
     }
 }

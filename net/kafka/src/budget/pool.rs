@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::line::{Claim, Line};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::sleep;
 
 use crate::lock;
 
-/// A line that has not moved for this long is probably held up by consumers that do not read.
-pub(super) const PROBE_DELAY: Duration = Duration::from_millis(50);
+/// A turn allows at most this part of the free memory, unless it has claimed more. Responses therefore shrink as the
+/// share fills up.
+const ALLOWANCE_PART: usize = 8;
 
 /// Who is charged.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,8 +20,6 @@ pub(crate) enum Owner {
     Anonymous,
     User(Arc<str>),
     Log(GroupId),
-    /// All consumers that use the reserve after a probe.
-    Probed,
 }
 
 /// A limited quantity. It admits a charge of any size while anything is free, so large requests do
@@ -33,6 +30,8 @@ pub(crate) struct Pool {
     pub(super) owner_limit: usize,
     pub(super) usage: Mutex<Usage>,
     released: Arc<Notify>,
+    /// A consumer has had to wait in line.
+    queued: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +39,6 @@ pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) by_owner: BTreeMap<Owner, usize>,
     pub(super) line: Line<u64, (Owner, oneshot::Sender<Charge>)>,
-    turn_count: u64,
 }
 
 /// A part of a pool, which is returned on drop.
@@ -49,6 +47,22 @@ pub(crate) struct Charge {
     pub(super) pool: Arc<Pool>,
     pub(super) owner: Owner,
     pub(super) size: usize,
+}
+
+/// A consumer's turn at a pool.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    /// The claimed size.
+    pub(crate) charge: Charge,
+    /// The size to which the charge may grow.
+    pub(crate) allowance: usize,
+}
+
+impl Turn {
+    fn new(charge: Charge, free_size: usize) -> Self {
+        let allowance = charge.size.max((charge.size + free_size) / ALLOWANCE_PART);
+        Self { charge, allowance }
+    }
 }
 
 /// A place in a pool's line. A consumer that gives it up gets the same place when it asks again.
@@ -64,18 +78,35 @@ impl Drop for Place<'_> {
 
 impl Pool {
     pub(crate) fn new(limit: usize, owner_limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, owner_limit, usage: Mutex::default(), released: Arc::default() })
+        Arc::new(Self {
+            limit,
+            owner_limit,
+            usage: Mutex::default(),
+            released: Arc::default(),
+            queued: Notify::new(),
+        })
     }
 
     pub(crate) fn free(&self, owner: &Owner) -> usize {
-        let usage = lock(&self.usage);
-        let used = usage.by_owner.get(owner).copied();
-        let own = used.map_or(usize::MAX, |used| self.owner_limit.saturating_sub(used));
-        own.min(self.limit.saturating_sub(usage.total))
+        self.free_in(&lock(&self.usage), owner)
+    }
+
+    fn free_in(&self, usage: &Usage, owner: &Owner) -> usize {
+        let mut free_size = self.limit.saturating_sub(usage.total);
+        if *owner != Owner::Anonymous
+            && let Some(used) = usage.by_owner.get(owner)
+        {
+            free_size = free_size.min(self.owner_limit.saturating_sub(*used));
+        }
+        free_size
+    }
+
+    pub(crate) fn used_size(&self) -> usize {
+        lock(&self.usage).total
     }
 
     pub(crate) fn is_half_free(&self, owner: &Owner) -> bool {
-        self.free(owner) >= self.owner_limit / 2 && lock(&self.usage).total <= self.limit / 2
+        self.free(owner) >= self.owner_limit / 2 && self.used_size() <= self.limit / 2
     }
 
     /// Waits until something is free.
@@ -93,22 +124,39 @@ impl Pool {
         }
     }
 
+    /// A turn without a wait, if something is free. Whoever is then in line waits at the limit of another owner.
+    pub(crate) fn try_turn(self: &Arc<Self>, owner: &Owner, size: usize) -> Option<Turn> {
+        let free_size = self.free(owner);
+        (free_size > 0).then(|| Turn::new(self.charge(owner, size), free_size.saturating_sub(size)))
+    }
+
     /// Waits in line until something is free, and charges the claimed size.
-    pub(super) async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Charge {
+    pub(crate) async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Turn {
         let (sender, turn) = oneshot::channel();
         lock(&self.usage).line.push(claim, (owner.clone(), sender));
         self.grant_turns();
         let mut place = Place(self, Some(turn));
         let charge = place.1.as_mut().expect("set above").await;
         place.1 = None;
-        charge.expect("the pool keeps its line")
+        Turn::new(charge.expect("the pool keeps its line"), self.free(owner))
     }
 
-    /// Ends once the line has stopped moving.
-    pub(super) async fn standstill(&self) {
-        let (count, mut seen) = (|| Some(lock(&self.usage).turn_count), None);
-        while std::mem::replace(&mut seen, count()) != seen {
-            sleep(PROBE_DELAY).await;
+    /// Tells the line how many bytes a turn has brought.
+    pub(crate) fn correct_turn(&self, claim: Claim<u64>, size: usize) {
+        lock(&self.usage).line.correct(claim, size);
+    }
+
+    /// Ends when a consumer waits in line for memory that this owner could free.
+    pub(crate) async fn wanted(&self, owner: &Owner) {
+        loop {
+            let queued = self.queued.notified();
+            {
+                let usage = lock(&self.usage);
+                if !usage.line.is_empty() && self.free_in(&usage, owner) == 0 {
+                    return;
+                }
+            }
+            queued.await;
         }
     }
 
@@ -117,13 +165,19 @@ impl Pool {
             let usage = &mut *lock(&self.usage);
             (usage.total < self.limit).then_some(())?;
             let (by_owner, limit) = (&usage.by_owner, Some(&self.owner_limit));
-            let next = usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)?;
-            usage.turn_count += 1;
-            Some(next)
+            usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)
         };
         while let Some((claim, (owner, sender))) = next() {
             let _ = sender.send(self.charge(&owner, claim.size));
         }
+        if !lock(&self.usage).line.is_empty() {
+            self.queued.notify_waiters();
+        }
+    }
+
+    /// `None` unless all of the size is free.
+    pub(crate) fn try_charge(self: &Arc<Self>, owner: &Owner, size: usize) -> Option<Charge> {
+        (self.free(owner) >= size).then(|| self.charge(owner, size))
     }
 
     /// Never waits.
@@ -135,18 +189,27 @@ impl Pool {
 }
 
 impl Charge {
-    /// Tells the line how many bytes this turn has brought.
-    pub(crate) fn correct_turn(&self, claim: Claim<u64>, size: usize) {
-        lock(&self.pool.usage).line.correct(claim, size);
+    pub(crate) fn owner(&self) -> &Owner {
+        &self.owner
     }
 
-    /// What the owner could use in all, with this charge.
-    pub(crate) fn available(&self) -> usize {
-        self.size + self.free()
+    pub(crate) fn size(&self) -> usize {
+        self.size
     }
 
-    pub(crate) fn free(&self) -> usize {
-        self.pool.free(&self.owner)
+    /// Takes over another charge of the same pool and owner.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        let is_alike = Arc::ptr_eq(&self.pool, &other.pool) && self.owner == other.owner;
+        assert!(is_alike, "only charges of one pool and owner add up");
+        self.size += std::mem::take(&mut other.size);
+    }
+
+    /// Whether a request may hold it for a time that its client chooses. Such requests thus leave half of a share, and
+    /// half of their user's part, to others.
+    pub(crate) fn allows_waiting(&self) -> bool {
+        let usage = lock(&self.pool.usage);
+        let own = usage.by_owner.get(&self.owner).copied().unwrap_or(0);
+        usage.total <= self.pool.limit / 2 && own <= self.pool.owner_limit / 2
     }
 
     pub(crate) fn set(&mut self, size: usize) {
@@ -201,10 +264,31 @@ mod tests {
         for at in 1..4 {
             drop(last);
             assert!(turns[at + 1..].iter_mut().all(|it| it.now_or_never().is_none()));
-            last = turns[at].as_mut().now_or_never().unwrap();
+            last = turns[at].as_mut().now_or_never().unwrap().charge;
         }
         drop(of_alice);
         assert!(turns[0].as_mut().now_or_never().is_some());
+    }
+
+    #[test]
+    fn memory_is_wanted_only_from_those_who_could_free_it() {
+        let pool = Pool::new(100, 50);
+        let [alice, bob] = ["alice", "bob"].map(|name| Owner::User(name.into()));
+        let is_wanted = || [&alice, &bob].map(|owner| pool.wanted(owner).now_or_never().is_some());
+        assert_eq!(pool.try_turn(&alice, 4).unwrap().allowance, 12);
+        let _held = pool.try_turn(&alice, 50).unwrap();
+        assert!(pool.try_turn(&alice, 1).is_none());
+        assert_eq!(is_wanted(), [false, false]);
+
+        let mut wanted = Box::pin(pool.wanted(&alice));
+        assert!(wanted.as_mut().now_or_never().is_none());
+        let claim = Claim { reader: 1, size: 1, is_at_end: false };
+        let mut turn = Box::pin(pool.take_turn(claim, &alice));
+        assert!(turn.as_mut().now_or_never().is_none());
+        assert!(wanted.now_or_never().is_some());
+        assert_eq!(is_wanted(), [true, false]);
+        let _rest = pool.try_turn(&bob, 50).unwrap();
+        assert_eq!(is_wanted(), [true, true]);
     }
 
     #[test]

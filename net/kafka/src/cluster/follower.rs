@@ -62,7 +62,7 @@ impl Follower {
     }
 
     /// No later read reports a lower end than this one.
-    pub(crate) fn on_end(&self, log: GroupId, end: u64) {
+    fn on_end(&self, log: GroupId, end: u64) {
         self.update(log, |it| it.end = it.end.max(end));
     }
 

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::{FetchResponse, ProduceResponse, fetch_response, produce_response};
+use kafka_protocol::messages::{ProduceResponse, fetch_response, produce_response};
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_net::LeadershipWatch;
 use tokio::time::sleep;
@@ -107,12 +107,14 @@ impl Cluster {
         }
     }
 
-    /// Adds the address of a leader that the response names.
-    pub(crate) fn add_endpoint(&self, response: &mut FetchResponse, node: NodeId) {
-        if let Some((host, port, rack)) = self.endpoint(node) {
-            let mut it = fetch_response::NodeEndpoint::default().with_node_id(broker_id(node));
-            (it.host, it.port, it.rack) = (text(&host), port, rack.map(Into::into));
-            response.node_endpoints.push(it);
-        }
+    /// The address of a leader that a Fetch response names.
+    pub(crate) fn fetch_endpoint(&self, node: NodeId) -> Option<fetch_response::NodeEndpoint> {
+        let (host, port, rack) = self.endpoint(node)?;
+        let endpoint = fetch_response::NodeEndpoint::default()
+            .with_node_id(broker_id(node))
+            .with_host(text(&host))
+            .with_port(port)
+            .with_rack(rack.map(Into::into));
+        Some(endpoint)
     }
 }

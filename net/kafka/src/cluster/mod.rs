@@ -3,6 +3,7 @@
 mod catalog;
 pub(crate) mod epochs;
 mod follower;
+pub(crate) mod found;
 pub(crate) mod leaders;
 mod minority;
 mod names;
@@ -15,6 +16,7 @@ pub(crate) mod tails;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,8 +31,13 @@ use tokio::sync::watch;
 
 use self::survey::Survey;
 use self::tails::Tails;
+use crate::budget::Pool;
+use crate::lock;
 use crate::metrics::Counters;
 use crate::port::Port;
+
+/// After a log's records have changed under a reply, its replies keep their records for this long.
+const CHANGE_MEMORY_TIME: Duration = Duration::from_secs(60);
 
 /// What all threads know of their node.
 pub(crate) struct Shared {
@@ -43,6 +50,8 @@ pub(crate) struct Shared {
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<starts::Starts>,
+    /// When the released records of a reply last turned out to differ, by their log.
+    changed_at: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
 impl Shared {
@@ -56,6 +65,7 @@ impl Shared {
             leadership: node.watch_leadership(),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
+            changed_at: Mutex::default(),
         })
     }
 }
@@ -66,18 +76,24 @@ pub(crate) struct Cluster {
     client: Client,
     counters: Arc<Counters>,
     survey: Survey,
-    tails: Tails,
+    tails: Rc<Tails>,
     comparisons: tokio::sync::Mutex<()>,
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
 }
 
 impl Cluster {
-    pub(crate) fn new(shared: Arc<Shared>, client: Client, counters: Arc<Counters>) -> Self {
+    /// `pages` is the share of the memory budget for the pages of tails.
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        client: Client,
+        counters: Arc<Counters>,
+        pages: Arc<Pool>,
+    ) -> Self {
         Self {
-            shared,
             id: client.cluster().id,
-            tails: Tails::new(&client, &counters),
+            tails: Tails::new(&client, &shared, &counters, pages),
+            shared,
             client,
             counters,
             survey: Survey::default(),
@@ -132,7 +148,7 @@ impl Cluster {
         &self.survey
     }
 
-    pub(crate) fn tails(&self) -> &Tails {
+    pub(crate) fn tails(&self) -> &Rc<Tails> {
         &self.tails
     }
 
@@ -149,6 +165,22 @@ impl Cluster {
     pub(crate) fn is_removed(&self) -> bool {
         let topology = self.shared.topology.borrow();
         !topology.nodes.contains_key(&self.node())
+    }
+
+    /// A reply could not read its released records again. Under constant cleaning, a slow consumer would never get a
+    /// whole reply, so the log's next replies keep their records unless others need the memory.
+    pub(crate) fn on_changed_records(&self, log: GroupId) {
+        let mut changed_at = lock(&self.shared.changed_at);
+        changed_at.retain(|_, at| at.elapsed() < CHANGE_MEMORY_TIME);
+        changed_at.insert(log, Instant::now());
+    }
+
+    pub(crate) fn has_changed_records(&self, log: GroupId) -> bool {
+        lock(&self.shared.changed_at).get(&log).is_some_and(|at| at.elapsed() < CHANGE_MEMORY_TIME)
+    }
+
+    pub(crate) fn deletion_count(&self) -> u64 {
+        self.shared.deletions.load(Ordering::Relaxed)
     }
 
     /// Makes all threads look up names again.

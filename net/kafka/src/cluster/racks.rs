@@ -8,7 +8,7 @@ use ringwood_core::topology::Log;
 use super::Cluster;
 use super::survey::{View, is_in_sync};
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Replica {
     #[default]
     Leader,

@@ -1,22 +1,32 @@
-//! One long poll per log and isolation level, shared by all consumers that wait at its end. An idle
-//! partition thus costs a fetch no read, and no connection holds records between its requests.
+//! Follows the ends of logs for the consumers of one thread.
+//!
+//! A log has one *tail* for each way in which it is read, and each consumer at its end has a [`Watch`] on that tail.
+//! If this node leads the log, the tail is a subscription, so a record costs no request and a quiet log costs nothing.
+//! Otherwise the tail is a long poll. Consumers cannot tell the two apart.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::Either;
 use ringwood_core::client::Isolation;
 use ringwood_core::id::GroupId;
-use ringwood_net::client::{Client, Ends, FetchError, Page, ReadRequest};
-use tokio::sync::Notify;
-use tokio::sync::mpsc::UnboundedSender;
+use ringwood_net::LeadershipWatch;
+use ringwood_net::client::{Client, FetchError, Page, ReadRequest, Subscription, Update};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::sleep;
 
+use super::Shared;
 use super::follower::Follower;
+use super::found::{Found, Offsets};
 use super::partition::{Partition, request};
+use crate::budget::{Owner, Pool};
 use crate::metrics::Counters;
 
 /// What a poll reads. A consumer reads any more itself.
@@ -24,54 +34,11 @@ const POLL_SIZE: usize = 64 << 10;
 const POLL_WAIT: Duration = Duration::from_secs(1);
 /// A poll that takes longer ends. Its consumers then read by themselves, and so learn of a lost quorum.
 const POLL_TIMEOUT: Duration = Duration::from_millis(1_250);
-
-/// A partition's position in its request, and the new records. `None` if the poll has ended without them.
-pub(crate) type Arrival = (usize, Option<Rc<Page>>);
-
-/// By the log, and the offset at which its poll has waited.
-type Pages = BTreeMap<(Source, u64), Rc<Page>>;
-
-/// Collects the numbers of a fetch session's parked partitions that have news. It holds their records only while a
-/// request waits.
-#[derive(Default)]
-pub(crate) struct Alarm {
-    numbers: RefCell<Vec<usize>>,
-    pages: RefCell<Option<Pages>>,
-    rung: Notify,
-}
-
-impl Alarm {
-    pub(crate) fn ring(&self, number: usize) {
-        self.numbers.borrow_mut().push(number);
-        self.rung.notify_one();
-    }
-
-    /// Starts or stops keeping pages.
-    pub(crate) fn set_waiting(&self, is_waiting: bool) {
-        self.pages.replace(is_waiting.then(BTreeMap::new));
-    }
-
-    pub(crate) fn take_page(&self, source: Source, from: u64) -> Option<Rc<Page>> {
-        self.pages.borrow_mut().as_mut()?.remove(&(source, from))
-    }
-
-    pub(crate) fn has_rung(&self) -> bool {
-        !self.numbers.borrow().is_empty()
-    }
-
-    pub(crate) async fn wait(&self) {
-        while !self.has_rung() {
-            self.rung.notified().await;
-        }
-    }
-
-    pub(crate) fn take(&self) -> Vec<usize> {
-        self.numbers.take()
-    }
-}
+/// A tail outlives its last watch by up to this long. Many clients leave a partition out of some requests.
+const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A log, and how it is read.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source {
     pub(crate) log: GroupId,
     pub(crate) isolation: Isolation,
@@ -79,60 +46,118 @@ pub(crate) struct Source {
     pub(crate) is_local: bool,
 }
 
-/// What a response reports about a partition.
-#[derive(Clone, Copy)]
-pub(crate) struct Offsets {
-    pub(crate) first: Option<u64>,
-    pub(crate) stable_end: u64,
-    pub(crate) end: u64,
+/// What a tail tells its watchers.
+#[derive(Clone, Debug)]
+pub(crate) enum News {
+    /// The log's new offsets, with a page from its previous readable end on. The page may be missing or short.
+    Offsets(Offsets, Option<Rc<Found>>),
+    /// The tail has ended, as when its leader has.
+    Ended,
 }
 
-impl Offsets {
-    pub(crate) fn of(read: &Page) -> Self {
-        Self {
-            first: Some(read.bounds.start),
-            stable_end: read.bounds.stable_end,
-            end: read.bounds.end,
-        }
-    }
+/// A consumer.
+pub(crate) trait Watcher {
+    fn on_news(&self, number: usize, news: News);
+}
 
-    pub(crate) fn of_ends(ends: &Ends) -> Self {
-        Self { first: None, stable_end: ends.stable_end, end: ends.end }
-    }
+/// A consumer's interest in a tail, which lasts until it is dropped.
+pub(crate) struct Watch {
+    watcher: Weak<dyn Watcher>,
+    /// The consumer's number for the partition.
+    number: usize,
+    source: Source,
+    left: Rc<Left>,
+}
 
-    /// Where a consumer has to wait.
-    pub(crate) fn readable_end(self, isolation: Isolation) -> u64 {
-        match isolation {
-            Isolation::Committed => self.stable_end,
-            _ => self.end,
-        }
+/// The tails that have lost a watch since the last sweep.
+#[derive(Default)]
+struct Left {
+    sources: RefCell<Vec<Source>>,
+    added: Notify,
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.left.sources.borrow_mut().push(self.source);
+        self.left.added.notify_one();
     }
 }
 
-#[derive(Clone)]
-pub(crate) struct Tails {
-    client: Client,
-    pub(crate) follower: Follower,
-    by_log: Rc<RefCell<BTreeMap<Source, Tail>>>,
+enum Feed {
+    Subscription(Subscription),
+    Poll(AbortHandle),
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        if let Self::Poll(task) = self {
+            task.abort();
+        }
+    }
 }
 
 struct Tail {
+    log: String,
     offsets: Offsets,
-    /// Where its consumers wait.
-    from: u64,
-    waiters: Vec<(UnboundedSender<Arrival>, usize)>,
-    parked: Vec<(Weak<Alarm>, usize)>,
-    /// A consumer has asked for it during the present poll.
-    is_used: bool,
+    watches: Vec<Weak<Watch>>,
+    feed: Feed,
+}
+
+impl Tail {
+    fn tell(&mut self, news: &News) {
+        self.watches.retain(|watch| {
+            let Some(watch) = watch.upgrade() else {
+                return false;
+            };
+            if let Some(watcher) = watch.watcher.upgrade() {
+                watcher.on_news(watch.number, news.clone());
+            }
+            true
+        });
+    }
+}
+
+pub(crate) struct Tails {
+    client: Client,
+    shared: Arc<Shared>,
+    counters: Arc<Counters>,
+    /// The share of the memory budget for the pages that consumers have yet to ask for.
+    pages: Arc<Pool>,
+    follower: Follower,
+    by_source: RefCell<BTreeMap<Source, Tail>>,
+    left: Rc<Left>,
+    updates: mpsc::UnboundedSender<Update>,
+    received: RefCell<Option<mpsc::UnboundedReceiver<Update>>>,
 }
 
 impl Tails {
-    pub(crate) fn new(client: &Client, counters: &Arc<Counters>) -> Self {
-        Self {
+    pub(super) fn new(
+        client: &Client,
+        shared: &Arc<Shared>,
+        counters: &Arc<Counters>,
+        pages: Arc<Pool>,
+    ) -> Rc<Self> {
+        let (updates, received) = mpsc::unbounded_channel();
+        Rc::new(Self {
             client: client.clone(),
+            shared: Arc::clone(shared),
+            counters: Arc::clone(counters),
+            pages,
             follower: Follower::new(client, counters),
-            by_log: Rc::default(),
-        }
+            by_source: RefCell::default(),
+            left: Rc::default(),
+            updates,
+            received: RefCell::new(Some(received)),
+        })
+    }
+
+    fn leadership(&self) -> &LeadershipWatch {
+        &self.shared.leadership
+    }
+
+    /// Whether a tail of this source is a subscription.
+    pub(crate) fn subscribes(&self, source: Source) -> bool {
+        !source.is_local && self.leadership().of(source.log).is_some()
     }
 
     /// Starts a read at once.
@@ -142,131 +167,171 @@ impl Tails {
         source: Source,
         request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + use<> {
+        self.counters.log_reads.fetch_add(1, Ordering::Relaxed);
         let partition = Partition::new(&self.client, log, source.log);
-        match source.is_local {
-            true => Either::Left(self.follower.read(partition, request)),
-            false => Either::Right(partition.read(request)),
+        if source.is_local {
+            Either::Left(self.follower.read(partition, request))
+        } else {
+            Either::Right(partition.read(request))
         }
     }
 
-    /// The log's offsets, if a poll is waiting at offset `next`.
-    pub(crate) fn offsets(&self, source: Source, next: u64) -> Option<Offsets> {
-        let mut by_log = self.by_log.borrow_mut();
-        let tail = by_log.get_mut(&source)?;
-        tail.is_used = true;
-        (tail.from == next).then_some(tail.offsets)
+    /// The log's offsets, if it has a tail.
+    pub(crate) fn offsets(&self, source: Source) -> Option<Offsets> {
+        Some(self.by_source.borrow().get(&source)?.offsets)
     }
 
-    /// The log's end, if it has a poll.
-    pub(crate) fn end(&self, source: Source) -> Option<u64> {
-        Some(self.by_log.borrow().get(&source)?.offsets.end)
-    }
-
-    /// Starts a poll at the end of these offsets, unless the log has one.
-    pub(crate) fn follow(&self, log: &str, source: Source, offsets: Offsets) {
-        self.by_log.borrow_mut().entry(source).or_insert_with(|| {
-            let from = offsets.readable_end(source.isolation);
-            tokio::task::spawn_local(self.clone().poll(log.to_owned(), source, from, offsets.end));
-            Tail { offsets, from, waiters: Vec::new(), parked: Vec::new(), is_used: false }
-        });
-    }
-
-    /// Sends one arrival to `waiter`. Returns false if no poll would see the record at offset `next`.
-    pub(crate) fn subscribe(
-        &self,
+    /// Watches the log's tail, which starts at `offsets` if it is new. Returns the tail's offsets.
+    pub(crate) fn watch(
+        self: &Rc<Self>,
+        log: &str,
         source: Source,
-        next: u64,
-        waiter: &UnboundedSender<Arrival>,
-        position: usize,
-    ) -> bool {
-        let mut by_log = self.by_log.borrow_mut();
-        let Some(tail) = by_log.get_mut(&source).filter(|it| it.from <= next) else {
-            return false;
-        };
-        if tail.waiters.len() == tail.waiters.capacity() {
-            tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
+        offsets: Offsets,
+        watcher: Weak<dyn Watcher>,
+        number: usize,
+    ) -> (Rc<Watch>, Offsets) {
+        let mut by_source = self.by_source.borrow_mut();
+        let tail = by_source.entry(source).or_insert_with(|| {
+            let feed = self.start(log, source, offsets);
+            Tail { log: log.to_owned(), offsets, watches: Vec::new(), feed }
+        });
+        if tail.watches.len() == tail.watches.capacity() {
+            tail.watches.retain(|watch| watch.strong_count() > 0);
         }
-        tail.waiters.push((waiter.clone(), position));
-        true
+        let watch = Rc::new(Watch { watcher, number, source, left: Rc::clone(&self.left) });
+        tail.watches.push(Rc::downgrade(&watch));
+        (watch, tail.offsets)
     }
 
-    /// Like [`subscribe`](Self::subscribe), but it rings an alarm, and lasts beyond the request.
-    pub(crate) fn park(&self, source: Source, next: u64, alarm: &Rc<Alarm>, number: usize) -> bool {
-        let mut by_log = self.by_log.borrow_mut();
-        let tail = by_log.get_mut(&source).filter(|it| it.from <= next);
-        tail.map(|it| it.parked.push((Rc::downgrade(alarm), number))).is_some()
+    fn start(self: &Rc<Self>, log: &str, source: Source, offsets: Offsets) -> Feed {
+        if self.subscribes(source) {
+            self.counters.subscriptions.fetch_add(1, Ordering::Relaxed);
+            let from = offsets.readable_end(source.isolation);
+            let updates = self.updates.clone();
+            return Feed::Subscription(self.client.subscribe(
+                source.log,
+                from,
+                source.isolation,
+                updates,
+            ));
+        }
+        let poll = Rc::clone(self).poll(log.to_owned(), source, offsets);
+        Feed::Poll(spawn_local(poll).abort_handle())
     }
 
-    /// Waits at the log's `end`, so that it also sees that rise behind an open transaction. Returns whether the
-    /// page has something for the consumers, who wait at `from`.
+    /// Passes on the subscriptions' replies, and ends the tails that nobody watches. Call it once.
+    pub(crate) async fn run(&self) {
+        let mut received = self.received.take().expect("only one task runs the tails");
+        let receive = async {
+            while let Some(update) = received.recv().await {
+                self.on_update(update);
+            }
+        };
+        let sweep = async {
+            loop {
+                self.left.added.notified().await;
+                let sources = self.left.sources.take();
+                sleep(LINGER_TIME).await;
+                let mut by_source = self.by_source.borrow_mut();
+                let is_unwatched =
+                    |tail: &Tail| tail.watches.iter().all(|it| it.strong_count() == 0);
+                for source in sources {
+                    if by_source.get(&source).is_some_and(is_unwatched) {
+                        by_source.remove(&source);
+                    }
+                }
+            }
+        };
+        tokio::join!(receive, sweep);
+    }
+
+    fn on_update(&self, update: Update) {
+        let source = Source { log: update.log, isolation: update.isolation, is_local: false };
+        let mut by_source = self.by_source.borrow_mut();
+        let Some(Tail { log, feed: Feed::Subscription(subscription), .. }) =
+            by_source.get_mut(&source)
+        else {
+            return;
+        };
+        if !subscription.owns(&update) {
+            return;
+        }
+        let request = subscription.request(source.isolation);
+        let Some(mut page) = subscription.take_page(update) else {
+            drop(by_source);
+            return self.end(source);
+        };
+        // A compacted log continues below the start of its main log.
+        if page.bounds.start > 0 && self.client.has_kept_log(log) {
+            page.bounds.start = 0;
+        }
+        drop(by_source);
+        let offsets = Offsets::of(&page);
+        // If the search for aborted transactions needs a read, the consumers read the records themselves.
+        let page = self.client.isolate(page, request).now_or_never().and_then(Result::ok);
+        self.publish(source, offsets, page.and_then(|page| Found::of(request.from, page).ok()));
+    }
+
+    fn publish(&self, source: Source, offsets: Offsets, found: Option<Found>) {
+        let found = found.filter(Found::has_records);
+        let found = found.filter(|found| found.charge(&self.pages, &Owner::Anonymous));
+        if let Some(tail) = self.by_source.borrow_mut().get_mut(&source)
+            && tail.offsets != offsets
+        {
+            tail.offsets = offsets;
+            tail.tell(&News::Offsets(offsets, found.map(Rc::new)));
+        }
+    }
+
+    fn end(&self, source: Source) {
+        let tail = self.by_source.borrow_mut().remove(&source);
+        if let Some(mut tail) = tail {
+            tail.tell(&News::Ended);
+        }
+    }
+
+    /// Ends at a failure, or when a subscription can take its place.
+    async fn poll(self: Rc<Self>, log: String, source: Source, mut offsets: Offsets) {
+        while !self.subscribes(source) {
+            let page = pin!(self.next_page(&log, source, offsets));
+            let Ok(Some((newer, found))) = self.client.unless_stalled(POLL_TIMEOUT, page).await
+            else {
+                break;
+            };
+            if !Partition::new(&self.client, &log, source.log).is_current() {
+                break;
+            }
+            // A new leader may not know yet that a transaction has ended.
+            offsets = Offsets { stable_end: newer.stable_end.max(offsets.stable_end), ..newer };
+            self.publish(source, offsets, found);
+        }
+        self.end(source);
+    }
+
+    /// Waits at the log's end, so that it also sees the end rise behind an open transaction.
     async fn next_page(
         &self,
         log: &str,
         source: Source,
-        from: u64,
-        end: u64,
-    ) -> Option<(Page, bool)> {
-        // Behind an open transaction, only the bounds are of use.
-        let size = if from < end { 1 } else { POLL_SIZE };
-        let mut waiting = request(end, size, Isolation::Uncommitted);
+        known: Offsets,
+    ) -> Option<(Offsets, Option<Found>)> {
+        let from = known.readable_end(source.isolation);
+        let is_behind_transaction = from < known.end;
+        let size = if is_behind_transaction { 1 } else { POLL_SIZE };
+        let mut waiting = request(known.end, size, Isolation::Uncommitted);
         waiting.wait = POLL_WAIT;
         let mut page = self.read(log, source, waiting).await.ok()?;
-        if source.isolation == Isolation::Committed && (from < end || page.has_transactions()) {
+        if source.isolation == Isolation::Committed && page.has_transactions() {
             if page.bounds.stable_end <= from {
-                return Some((page, false));
+                return Some((Offsets::of(&page), None));
             }
             let stable = request(from, POLL_SIZE, source.isolation);
-            page = match from == end && page.bounds.stable_end == page.bounds.end {
-                true => Box::pin(self.client.isolate(page, stable)).await.ok()?,
-                false => self.read(log, source, stable).await.ok()?,
+            page = if !is_behind_transaction && page.bounds.stable_end == page.bounds.end {
+                Box::pin(self.client.isolate(page, stable)).await.ok()?
+            } else {
+                self.read(log, source, stable).await.ok()?
             };
         }
-        // Each consumer reads a large record itself, within the memory budget.
-        page.fragments().is_none().then_some(())?;
-        let has_news = !page.parts().ok()?.is_empty();
-        Some((page, has_news))
-    }
-
-    /// Ends when it fails, when its consumers are gone, or when they have fallen behind.
-    async fn poll(self, log: String, source: Source, mut from: u64, mut end: u64) {
-        let (partition, isolation) =
-            (Partition::new(&self.client, &log, source.log), source.isolation);
-        loop {
-            let read = pin!(self.next_page(&log, source, from, end));
-            let read = self.client.unless_stalled(POLL_TIMEOUT, read).await;
-            let read = read.ok().flatten();
-            let (read, has_news) = read.filter(|_| partition.is_current()).unzip();
-            let mut by_log = self.by_log.borrow_mut();
-            let tail = by_log.get_mut(&source).expect("only this task removes it");
-            tail.waiters.retain(|(waiter, _)| !waiter.is_closed());
-            tail.parked.retain(|(alarm, _)| alarm.strong_count() > 0);
-            let is_idle = has_news == Some(false);
-            let is_awaited = !tail.waiters.is_empty() || !tail.parked.is_empty();
-            let is_wanted = is_awaited || is_idle && tail.is_used;
-            let read = read.map(Rc::new);
-            if !is_idle {
-                for (waiter, position) in tail.waiters.drain(..) {
-                    let _ = waiter.send((position, read.clone()));
-                }
-                for (alarm, number) in tail.parked.drain(..) {
-                    let Some(alarm) = alarm.upgrade() else {
-                        continue;
-                    };
-                    if let Some((pages, page)) = alarm.pages.borrow_mut().as_mut().zip(read.clone())
-                    {
-                        pages.insert((source, from), page);
-                    }
-                    alarm.ring(number);
-                }
-            }
-            let Some(read) = read.filter(|_| is_wanted) else {
-                by_log.remove(&source);
-                return;
-            };
-            let offsets = Offsets::of(&read);
-            from = from.max(offsets.readable_end(isolation));
-            end = end.max(offsets.end);
-            (tail.offsets, tail.from, tail.is_used) = (offsets, from, false);
-        }
+        Some((Offsets::of(&page), Some(Found::of(from, page).ok()?)))
     }
 }

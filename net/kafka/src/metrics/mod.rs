@@ -43,8 +43,15 @@ pub struct Counters {
     pub outdated_commits: AtomicU64,
     /// The connections that it has closed to wake a transactional producer.
     pub stalled_offsets: AtomicU64,
-    /// Those that it has closed because their unread records held memory that others waited for.
+    /// Those that it has closed because it could not read the released records of a reply again.
     pub stalled_consumers: AtomicU64,
+    /// The bytes of records that unsent replies have released, and those that they have read again.
+    pub released_bytes: AtomicU64,
+    pub reread_bytes: AtomicU64,
+    /// The reads and long polls that it has made for consumers.
+    pub log_reads: AtomicU64,
+    /// The subscriptions to this node's logs that it has started.
+    pub subscriptions: AtomicU64,
     /// The batches that it has not forwarded, or not sent again, because their producer had left or was told of a failure.
     pub abandoned_batches: Arc<AtomicU64>,
     /// How often it has checked that a producer is still connected before it forwarded a batch.

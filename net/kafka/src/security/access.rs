@@ -337,6 +337,11 @@ impl User {
         }
     }
 
+    /// The grants that apply to it now. A change replaces them.
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        self.security.policy()
+    }
+
     pub(crate) fn on_topic(&self, operation: Operation, topic: &str) -> bool {
         self.may(operation, Kind::Topic, topic)
     }

@@ -116,7 +116,8 @@ impl Broker {
         stopping: Stopping,
         first_thread: Option<mpsc::UnboundedSender<route::Job>>,
     ) -> Self {
-        let cluster = Cluster::new(Arc::clone(&common.node), client, common.counters());
+        let pages = Arc::clone(&common.budget.pages);
+        let cluster = Cluster::new(Arc::clone(&common.node), client, common.counters(), pages);
         let cluster = Rc::new(cluster);
         let coordinator = Coordinator::new(
             Rc::clone(&cluster),

@@ -17,7 +17,7 @@ use ringwood_net::client::ClientBuilder;
 use ringwood_net::{LeadershipWatch, Node};
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::task::{AbortHandle, JoinSet, LocalSet, yield_now};
+use tokio::task::{AbortHandle, JoinSet, LocalSet, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::route::Job;
@@ -137,6 +137,8 @@ impl Thread {
             self.stopping,
             first,
         ));
+        let tails = Rc::clone(broker.cluster.tails());
+        spawn_local(async move { tails.run().await });
         let lead = async {
             let mut calls = self.calls?;
             let sockets = sockets.into_iter().enumerate();

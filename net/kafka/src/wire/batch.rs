@@ -8,7 +8,7 @@ use ringwood_core::compaction::Records;
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::{
     APPEND_TIME, ATTRIBUTES_AT, Batch, BatchError, CODEC_MASK, CONTROL, HEADER_SIZE, MAGIC,
-    MAGIC_AT, NO_TIMESTAMP, TRANSACTIONAL, seal,
+    MAGIC_AT, NO_TIMESTAMP, SIZE_MAX, TRANSACTIONAL, seal,
 };
 use ringwood_core::log::transactions::Marker;
 use ringwood_net::client::Message;
@@ -24,20 +24,43 @@ const PRODUCER_AT: usize = 43;
 const ZSTD: u16 = 4;
 
 /// The size up to which records are encoded.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     pub(crate) size: usize,
     /// The first record or stored batch is included whatever its size.
     pub(crate) needs_one: bool,
 }
 
+impl Limit {
+    pub(crate) const NONE: Self = Self { size: usize::MAX, needs_one: true };
+
+    /// The same limit for a buffer that already has this many bytes.
+    fn after(self, size: usize) -> Self {
+        Self { size: self.size.saturating_add(size), ..self }
+    }
+}
+
 /// How a partition's records are sent to a consumer.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Format {
     pub(crate) has_append_times: bool,
     pub(crate) is_uncompressed: bool,
     pub(crate) reads_zstd: bool,
     pub(crate) leader_epoch: i32,
+    /// The topic's limit. A batch that the listener forms exceeds it only with a single record.
+    pub(crate) batch_size_max: usize,
+}
+
+impl Default for Format {
+    fn default() -> Self {
+        Self {
+            has_append_times: false,
+            is_uncompressed: false,
+            reads_zstd: false,
+            leader_epoch: 0,
+            batch_size_max: SIZE_MAX,
+        }
+    }
 }
 
 /// A record to encode.
@@ -108,23 +131,24 @@ pub(crate) fn check(bytes: Bytes, allows_zstd: bool) -> Result<Batch, Error> {
     Err(Error::new(code, cause))
 }
 
-/// Appends the records from offset `from` that keep `out` within the limit, and returns the offset after
+/// Appends the records from offset `from` that fit in the limit, and returns the offset after
 /// them. A stored batch is appended whole or not at all. Only its offset and epoch change, so the rest of it
 /// is shared, unless the consumer needs it decompressed.
 pub(crate) fn append(
     part: &Part,
     from: u64,
-    mut limit: Limit,
+    limit: Limit,
     format: Format,
     out: &mut Slices,
 ) -> u64 {
-    limit.size = limit.size.saturating_sub(out.shared_size());
     let start = out.copied.len();
+    let limit = limit.after(start);
     let next = match part {
         Part::Marker(it) => {
             let Marker { offset, transaction, is_commit, .. } = it.0;
             let producer = (transaction.producer, transaction.epoch as u16);
-            offset + encode_marker(offset, is_commit, producer, limit, &mut out.copied)
+            let is_added = encode_marker(offset, is_commit, producer, limit, &mut out.copied);
+            if is_added { offset + 1 } else { from }
         }
         Part::Messages(messages) => {
             let new = &messages[messages.partition_point(|it| it.offset < from)..];
@@ -159,41 +183,58 @@ pub(crate) fn append(
     next
 }
 
-/// The same for records that compaction has kept. Each chunk becomes a batch.
+/// The same for records that compaction has kept.
 pub(crate) fn append_kept(
     kept: &[Records],
     from: u64,
-    mut limit: Limit,
+    limit: Limit,
     format: Format,
     out: &mut Slices,
 ) -> u64 {
-    limit.size = limit.size.saturating_sub(out.shared_size());
-    let (out, mut next) = (&mut out.copied, from);
-    let (start, size) = (out.len(), kept.iter().map(|it| HEADER_SIZE + it.size()).sum::<usize>());
-    out.reserve(size.min(limit.size.saturating_sub(start)));
-    for records in kept.iter().filter(|it| it.offsets().end > from) {
-        let new = records.iter().skip_while(|it| it.offset < from).map(|it| Fields {
-            offset: it.offset,
-            timestamp: it.timestamp,
-            key: it.key,
-            value: it.value,
-            headers: it.headers,
-        });
-        (next, limit.needs_one) = (encode(new, limit, format, out).unwrap_or(next), false);
-        if next < records.offsets().end {
-            break;
-        }
-    }
+    let out = &mut out.copied;
+    let start = out.len();
+    let chunks = kept.iter().filter(|records| records.offsets().end > from);
+    let size: usize = chunks.clone().map(|records| HEADER_SIZE + records.size()).sum();
+    out.reserve(size.min(limit.size));
+    let records = chunks.flat_map(Records::iter).skip_while(|record| record.offset < from);
+    let fields = records.map(|record| Fields {
+        offset: record.offset,
+        timestamp: record.timestamp,
+        key: record.key,
+        value: record.value,
+        headers: record.headers,
+    });
+    let next = encode(fields, limit.after(start), format, out).unwrap_or(from);
     set_epoch(&mut out[start..], format.leader_epoch);
     next
 }
 
-/// Moves a consumer past this offset with a commit marker, which it hides. librdkafka takes a response with
-/// only an empty batch for one whose record did not fit.
-pub(crate) fn skip(offset: u64, format: Format, out: &mut Slices) {
-    let (start, size, needs_one) = (out.copied.len(), 0, true);
-    encode_marker(offset, true, (0, 0), Limit { size, needs_one }, &mut out.copied);
-    set_epoch(&mut out.copied[start..], format.leader_epoch);
+/// Finds the bytes of a large part that its encoding has unchanged: a stored batch after its leader epoch, or the value
+/// of a single record. Returns them between the bytes that precede and follow them.
+pub(crate) fn split_bulk<'a>(
+    part: &'a Part,
+    encoded: &'a Slices,
+) -> Option<(&'a [u8], &'a [u8], &'a [u8])> {
+    match part {
+        Part::Batch { batch, .. } if encoded.shared_size() > 0 => {
+            Some((&encoded.copied, &batch.bytes()[MAGIC_AT..], &[]))
+        }
+        Part::Messages(messages) if messages.len() == 1 && encoded.len() > 0 => {
+            let fields = fields_of(0, &messages[0].message);
+            let value = fields.value.filter(|value| !value.is_empty())?;
+            let (header_count, headers_size) = measure_headers(fields.headers);
+            let end = encoded.copied.len() - headers_size - varint_size(header_count);
+            Some((&encoded.copied[..end - value.len()], value, &encoded.copied[end..]))
+        }
+        _ => None,
+    }
+}
+
+/// The number of headers, and their encoded size.
+fn measure_headers<'a>(headers: impl Headers<'a>) -> (i64, usize) {
+    headers.fold((0, 0), |(count, size), (name, value)| {
+        (count + 1, size + field_size(Some(name)) + field_size(value))
+    })
 }
 
 /// An uncompressed batch of one message.
@@ -212,26 +253,26 @@ fn set_epoch(mut batches: &mut [u8], epoch: i32) {
     }
 }
 
-/// Appends a control batch if it keeps `out` within the limit, and returns its number of records.
+/// Appends a control batch if it keeps `out` within the limit, and returns whether it has.
 fn encode_marker(
     offset: u64,
     is_commit: bool,
     (producer, epoch): (u64, u16),
     limit: Limit,
     out: &mut Vec<u8>,
-) -> u64 {
+) -> bool {
     // Each starts with its version. The value has the coordinator's epoch, which consumers ignore.
     let key = vec![0, 0, 0, u8::from(is_commit)];
     let (message, start) = (Message::new(vec![0_u8; 6]).with_key(key), out.len());
     let attributes = TRANSACTIONAL | CONTROL;
     if encode_one(offset, [&message].into_iter(), limit, attributes, out) == 0 {
-        return 0;
+        return false;
     }
     let mut fields = &mut out[start + PRODUCER_AT..];
     fields.put_u64(producer);
     fields.put_u16(epoch);
     seal(offset, &mut out[start..]);
-    1
+    true
 }
 
 /// Appends uncompressed batches of as many records as keep `out` within the limit, and returns the offset after them.
@@ -243,14 +284,15 @@ fn encode<'a>(
 ) -> Option<u64> {
     let attributes = if format.has_append_times { APPEND_TIME } else { 0 };
     let (mut records, mut end) = (records.peekable(), None);
-    while let Some(next) = encode_batch(&mut records, limit, attributes, out) {
+    while let Some(next) = encode_batch(&mut records, limit, format.batch_size_max, attributes, out)
+    {
         (end, limit.needs_one) = (Some(next), false);
     }
     end
 }
 
 /// Appends one batch, and returns its number of records.
-pub(super) fn encode_one<'a>(
+pub(crate) fn encode_one<'a>(
     offset: u64,
     messages: impl Iterator<Item = &'a Message>,
     limit: Limit,
@@ -258,7 +300,7 @@ pub(super) fn encode_one<'a>(
     out: &mut Vec<u8>,
 ) -> usize {
     let records = (offset..).zip(messages).map(|(offset, it)| fields_of(offset, it));
-    encode_batch(&mut records.peekable(), limit, attributes, out)
+    encode_batch(&mut records.peekable(), limit, usize::MAX, attributes, out)
         .map_or(0, |end| (end - offset) as usize)
 }
 
@@ -267,6 +309,7 @@ pub(super) fn encode_one<'a>(
 fn encode_batch<'a>(
     records: &mut Peekable<impl Iterator<Item = Fields<'a, impl Headers<'a>>>>,
     limit: Limit,
+    batch_size_max: usize,
     attributes: u16,
     out: &mut Vec<u8>,
 ) -> Option<u64> {
@@ -281,16 +324,20 @@ fn encode_batch<'a>(
         let (Some(time_delta), Ok(delta)) = (time_delta, i32::try_from(it.offset - offset)) else {
             break;
         };
-        let (header_count, headers_size) = it.headers.clone().fold((0, 0), |(count, size), it| {
-            (count + 1, size + field_size(Some(it.0)) + field_size(it.1))
-        });
+        let (header_count, headers_size) = measure_headers(it.headers.clone());
         let numbers = [time_delta, delta.into(), header_count];
         let size = 1
             + numbers.into_iter().map(varint_size).sum::<usize>()
             + field_size(it.key)
             + field_size(it.value)
             + headers_size;
-        if out.len() + LENGTH_SIZE_MAX + size > limit.size && (count > 0 || !limit.needs_one) {
+        let end = out.len() + varint_size(size as i64) + size;
+        let fits = if count == 0 {
+            end <= limit.size || limit.needs_one
+        } else {
+            end <= limit.size && end - start <= batch_size_max
+        };
+        if !fits {
             break;
         }
         out.reserve(LENGTH_SIZE_MAX + size);

@@ -1,12 +1,13 @@
 //! Encodes a Fetch response around its records, which the protocol crate would copy.
 
-use bytes::BufMut;
-use kafka_protocol::messages::FetchResponse;
-use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::protocol::Encodable;
+use std::rc::Rc;
 
-use super::request::Header;
-use super::slices::Slices;
+use bytes::BufMut;
+use kafka_protocol::messages::fetch_response::NodeEndpoint;
+use kafka_protocol::protocol::Encodable;
+use ringwood_core::id::NodeId;
+
+use super::request::{Header, TopicRef};
 use super::{Code, frame};
 
 /// From this version on, lengths are varints and structures end with tagged fields.
@@ -17,138 +18,169 @@ const NODE_ENDPOINTS_TAG: u8 = 0;
 /// The first version with that tag.
 const ENDPOINTS: i16 = 16;
 /// About the size of a partition without records.
-const PARTITION_SIZE: usize = 48;
+const PARTITION_SIZE: usize = 42;
 
-/// A partition without news. A `PartitionData` for each would cost more than the rest of a wide response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Quiet {
-    /// The position of its topic in the response, and that of the topic's `PartitionData` which follows it.
-    pub(crate) place: (usize, usize),
+pub(crate) struct Bounds {
+    /// `None` if it is unknown.
+    pub(crate) start: Option<u64>,
+    pub(crate) stable_end: u64,
+    pub(crate) end: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Partition {
     pub(crate) index: i32,
-    /// Its start, stable end and end. Without them, the consumer must ask again.
-    pub(crate) offsets: Option<[i64; 3]>,
+    pub(crate) error: Option<Code>,
+    pub(crate) bounds: Option<Bounds>,
+    /// The first offset and the producer of each aborted transaction.
+    pub(crate) aborted: Vec<(u64, u64)>,
+    /// The broker from which the consumer should read.
+    pub(crate) replica: Option<i32>,
+    /// The epoch and the offset to which the consumer must go back.
+    pub(crate) divergence: Option<(i32, u64)>,
+    /// The leader's broker and its epoch.
+    pub(crate) leader: Option<(i32, i32)>,
+    /// The size of its records.
+    pub(crate) size: usize,
 }
 
-impl Quiet {
-    fn fill(self, it: &mut PartitionData) {
-        [it.log_start_offset, it.last_stable_offset, it.high_watermark] =
-            self.offsets.unwrap_or([-1; 3]);
-        it.error_code = self.offsets.map_or_else(|| Code::NotLeaderOrFollower.code(), |_| 0);
-        it.partition_index = self.index;
+impl Partition {
+    pub(crate) fn new(index: i32) -> Self {
+        Self { index, ..Self::default() }
     }
 }
 
-/// `records` has an element for each partition, in order. Of the tagged fields, it encodes the diverging
-/// epoch, the current leader and the endpoints.
-pub(crate) fn encode(
-    header: &Header,
-    response: &FetchResponse,
-    records: Vec<Slices>,
-    mut quiet: &[Quiet],
-) -> Option<Slices> {
-    header.error.note(response);
-    let (version, mut records) = (header.version, records.into_iter());
-    let size = PARTITION_SIZE * (records.len() + quiet.len());
-    let (mut out, mut blank) = (Slices::from(frame(header, size, |_| Some(()))?), None);
-    out.copied.put_i32(response.throttle_time_ms);
+#[derive(Debug, Default)]
+pub(crate) struct Response {
+    pub(crate) throttle_time_ms: i32,
+    pub(crate) error: Option<Code>,
+    pub(crate) session_id: i32,
+    /// Each with the number of its partitions.
+    pub(crate) topics: Vec<(Rc<TopicRef>, usize)>,
+    /// Those of all topics.
+    pub(crate) partitions: Vec<Partition>,
+    /// The leaders that the partitions name.
+    pub(crate) leaders: Vec<NodeId>,
+    pub(crate) endpoints: Vec<NodeEndpoint>,
+}
+
+impl Response {
+    pub(crate) fn push(&mut self, topic: &Rc<TopicRef>, partition: Partition) {
+        match self.topics.last_mut() {
+            Some((last, count)) if Rc::ptr_eq(last, topic) => *count += 1,
+            _ => self.topics.push((Rc::clone(topic), 1)),
+        }
+        self.partitions.push(partition);
+    }
+}
+
+/// A frame without its records.
+#[derive(Debug)]
+pub(crate) struct Encoded {
+    pub(crate) bytes: Vec<u8>,
+    /// Where the records belong, for each partition that has some.
+    pub(crate) positions: Vec<usize>,
+}
+
+fn number_of(error: Option<Code>) -> i16 {
+    error.map_or(0, |code| code.code())
+}
+
+pub(crate) fn encode(header: &Header, response: &Response) -> Option<Encoded> {
+    let version = header.version;
+    let first_error = response.partitions.iter().find_map(|partition| partition.error);
+    header.error.set(number_of(response.error.or(first_error)));
+    let size = PARTITION_SIZE * (response.partitions.len() + response.topics.len());
+    let mut out = Encoded { bytes: frame(header, size, |_| Some(()))?, positions: Vec::new() };
+    out.bytes.put_i32(response.throttle_time_ms);
     if version >= 7 {
-        out.copied.put_i16(response.error_code);
-        out.copied.put_i32(response.session_id);
+        out.bytes.put_i16(number_of(response.error));
+        out.bytes.put_i32(response.session_id);
     }
-    put_length(&mut out.copied, version, response.responses.len());
-    for (topic_at, topic) in response.responses.iter().enumerate() {
-        let (fields, name) = (&mut out.copied, topic.topic.as_bytes());
-        match version {
-            ..FLEXIBLE => fields.put_i16(name.len().try_into().ok()?),
-            FLEXIBLE => put_length(fields, version, name.len()),
-            _ => {}
+    put_length(&mut out.bytes, version, response.topics.len());
+    let mut partitions = response.partitions.iter();
+    for (topic, count) in &response.topics {
+        put_topic(&mut out.bytes, version, topic)?;
+        put_length(&mut out.bytes, version, *count);
+        for partition in partitions.by_ref().take(*count) {
+            put_partition(&mut out, version, partition);
         }
-        fields.put_slice(match version {
-            ..=FLEXIBLE => name,
-            _ => topic.topic_id.as_bytes(),
-        });
-        let quiet_count = quiet.partition_point(|it| it.place.0 <= topic_at);
-        put_length(fields, version, topic.partitions.len() + quiet_count);
-        for at in 0..=topic.partitions.len() {
-            let count = quiet.partition_point(|it| it.place <= (topic_at, at));
-            for it in quiet.split_off(..count)? {
-                let blank = blank.get_or_insert_with(PartitionData::default);
-                it.fill(blank);
-                put_partition(&mut out, version, blank, None)?;
-            }
-            if let Some(partition) = topic.partitions.get(at) {
-                put_partition(&mut out, version, partition, Some(records.next()?))?;
-            }
-        }
-        put_no_tags(&mut out.copied, version);
+        put_no_tags(&mut out.bytes, version);
     }
-    if version >= ENDPOINTS && !response.node_endpoints.is_empty() {
+    if version >= ENDPOINTS && !response.endpoints.is_empty() {
         let mut list = Vec::new();
-        put_length(&mut list, version, response.node_endpoints.len());
-        for endpoint in &response.node_endpoints {
+        put_length(&mut list, version, response.endpoints.len());
+        for endpoint in &response.endpoints {
             endpoint.encode(&mut list, version).ok()?;
         }
-        out.copied.extend([1, NODE_ENDPOINTS_TAG]);
-        put_varint(&mut out.copied, list.len());
-        out.copied.extend(list);
+        out.bytes.extend([1, NODE_ENDPOINTS_TAG]);
+        put_varint(&mut out.bytes, list.len());
+        out.bytes.extend(list);
     } else {
-        put_no_tags(&mut out.copied, version);
+        put_no_tags(&mut out.bytes, version);
     }
-    let size = i32::try_from(out.len() - size_of::<i32>()).ok()?;
-    (&mut out.copied[..]).put_i32(size);
-    out.copied.shrink_to_fit();
+    let records_size: usize = response.partitions.iter().map(|partition| partition.size).sum();
+    let size = i32::try_from(out.bytes.len() + records_size - size_of::<i32>()).ok()?;
+    (&mut out.bytes[..]).put_i32(size);
     Some(out)
 }
 
-fn put_partition(
-    out: &mut Slices,
-    version: i16,
-    it: &PartitionData,
-    records: Option<Slices>,
-) -> Option<()> {
-    let fields = &mut out.copied;
-    fields.put_i32(it.partition_index);
-    fields.put_i16(it.error_code);
-    fields.put_i64(it.high_watermark);
-    fields.put_i64(it.last_stable_offset);
-    if version >= 5 {
-        fields.put_i64(it.log_start_offset);
+fn put_topic(out: &mut Vec<u8>, version: i16, topic: &TopicRef) -> Option<()> {
+    let (name, id) = topic.fields();
+    if version > FLEXIBLE {
+        out.put_slice(id.as_bytes());
+        return Some(());
     }
-    let aborted = it.aborted_transactions.as_deref().unwrap_or_default();
-    put_length(fields, version, aborted.len());
-    for transaction in aborted {
-        transaction.encode(fields, version).ok()?;
+    if version == FLEXIBLE {
+        put_length(out, version, name.len());
+    } else {
+        out.put_i16(name.len().try_into().ok()?);
     }
-    if version >= 11 {
-        fields.put_i32(it.preferred_read_replica.0);
-    }
-    put_length(fields, version, records.as_ref().map_or(0, Slices::len));
-    if let Some(records) = records.filter(|it| !it.is_empty()) {
-        out.append(records);
-    }
-    let (cut, leader) = (&it.diverging_epoch, &it.current_leader);
-    if (cut.epoch, cut.end_offset, leader.leader_id.0, leader.leader_epoch) == (-1, -1, -1, -1) {
-        put_no_tags(&mut out.copied, version);
-    } else if version >= FLEXIBLE {
-        let (count_at, fields) = (out.copied.len(), &mut out.copied);
-        fields.push(0);
-        fields[count_at] = put_tag(fields, version, DIVERGING_EPOCH_TAG, &it.diverging_epoch)?
-            + put_tag(fields, version, CURRENT_LEADER_TAG, &it.current_leader)?;
-    }
+    out.put_slice(name.as_bytes());
     Some(())
 }
 
-/// Leaves out a field that has its default value. Returns how many it has added.
-fn put_tag<T>(out: &mut Vec<u8>, version: i16, tag: u8, value: &T) -> Option<u8>
-where
-    T: Encodable + Default + PartialEq,
-{
-    if *value == T::default() {
-        return Some(0);
+fn put_partition(frame: &mut Encoded, version: i16, partition: &Partition) {
+    let out = &mut frame.bytes;
+    let offset = |offset: Option<u64>| offset.map_or(-1, u64::cast_signed);
+    out.put_i32(partition.index);
+    out.put_i16(number_of(partition.error));
+    out.put_i64(offset(partition.bounds.map(|bounds| bounds.end)));
+    out.put_i64(offset(partition.bounds.map(|bounds| bounds.stable_end)));
+    if version >= 5 {
+        out.put_i64(offset(partition.bounds.and_then(|bounds| bounds.start)));
     }
-    out.push(tag);
-    put_varint(out, value.compute_size(version).ok()?);
-    value.encode(out, version).ok().map(|()| 1)
+    put_length(out, version, partition.aborted.len());
+    for (first_offset, producer) in &partition.aborted {
+        out.put_u64(*producer);
+        out.put_u64(*first_offset);
+        put_no_tags(out, version);
+    }
+    if version >= 11 {
+        out.put_i32(partition.replica.unwrap_or(-1));
+    }
+    put_length(out, version, partition.size);
+    if partition.size > 0 {
+        frame.positions.push(out.len());
+    }
+    if version < FLEXIBLE {
+        return;
+    }
+    // Each tagged field has its size, and ends with the number of its own tagged fields.
+    out.push(u8::from(partition.divergence.is_some()) + u8::from(partition.leader.is_some()));
+    if let Some((epoch, end)) = partition.divergence {
+        out.extend([DIVERGING_EPOCH_TAG, 4 + 8 + 1]);
+        out.put_i32(epoch);
+        out.put_u64(end);
+        out.push(0);
+    }
+    if let Some((broker, epoch)) = partition.leader {
+        out.extend([CURRENT_LEADER_TAG, 4 + 4 + 1]);
+        out.put_i32(broker);
+        out.put_i32(epoch);
+        out.push(0);
+    }
 }
 
 /// The length of an array or of bytes.
@@ -175,82 +207,86 @@ fn put_no_tags(out: &mut Vec<u8>, version: i16) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use kafka_protocol::messages::ApiKey;
     use kafka_protocol::messages::fetch_response::{
-        AbortedTransaction, FetchableTopicResponse, NodeEndpoint,
+        AbortedTransaction, FetchableTopicResponse, PartitionData,
     };
+    use kafka_protocol::messages::{ApiKey, FetchResponse};
 
     use super::*;
     use crate::wire::{request, text};
 
-    fn concat(slices: &Slices) -> Vec<u8> {
-        Vec::from_iter(slices.io_slices().iter().map(|it| &**it)).concat()
+    fn draw_partition(random: &mut fastrand::Rng, version: i16) -> (Partition, PartitionData) {
+        let mut offset = || random.u64(..1 << 63);
+        let bounds = Bounds { start: Some(offset()), stable_end: offset(), end: offset() };
+        let aborted = (offset(), offset());
+        let has_tags = version >= FLEXIBLE;
+        let own = Partition {
+            index: random.i32(..),
+            error: random.bool().then_some(Code::OffsetOutOfRange),
+            bounds: random.bool().then_some(bounds),
+            aborted: vec![aborted; random.usize(..3)],
+            replica: (version >= 11 && random.bool()).then(|| random.i32(0..)),
+            divergence: (has_tags && random.bool()).then(|| (random.i32(0..), bounds.end)),
+            leader: (has_tags && random.bool()).then(|| (random.i32(0..), random.i32(0..))),
+            size: random.usize(..300) * random.usize(..2),
+        };
+        let transaction = AbortedTransaction::default()
+            .with_first_offset(aborted.0.cast_signed())
+            .with_producer_id(aborted.1.cast_signed().into());
+        let mut data = PartitionData::default()
+            .with_partition_index(own.index)
+            .with_error_code(number_of(own.error))
+            .with_high_watermark(own.bounds.map_or(-1, |it| it.end.cast_signed()))
+            .with_last_stable_offset(own.bounds.map_or(-1, |it| it.stable_end.cast_signed()))
+            .with_log_start_offset(own.bounds.map_or(-1, |it| it.start.unwrap().cast_signed()))
+            .with_aborted_transactions(Some(vec![transaction; own.aborted.len()]))
+            .with_preferred_read_replica(own.replica.unwrap_or(-1).into())
+            .with_records(Some(vec![7; own.size].into()));
+        if let Some((epoch, end)) = own.divergence {
+            data.diverging_epoch.epoch = epoch;
+            data.diverging_epoch.end_offset = end.cast_signed();
+        }
+        if let Some((broker, epoch)) = own.leader {
+            data.current_leader.leader_id = broker.into();
+            data.current_leader.leader_epoch = epoch;
+        }
+        (own, data)
     }
 
     #[test]
-    fn every_version_matches_the_protocol_crate_and_large_slices_are_not_copied() {
+    fn every_version_matches_the_protocol_crate() {
         let (_, min, max) = request::versions().find(|it| it.0 == ApiKey::Fetch).unwrap();
         for (version, seed) in (min..=max).flat_map(|it| (0..40).map(move |seed| (it, seed))) {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut all, mut large) = (Vec::new(), Vec::new());
-            let mut response = FetchResponse::default().with_error_code(random.i16(..));
-            let (mut listed, mut quiet) = (response.clone(), Vec::new());
-            for topic_at in 0..random.usize(..3) {
+            let mut own = Response { throttle_time_ms: random.i32(..), ..Response::default() };
+            let mut expected = FetchResponse::default().with_throttle_time_ms(own.throttle_time_ms);
+            if version >= 7 {
+                own.error = Some(Code::InvalidFetchSessionEpoch);
+                own.session_id = random.i32(..);
+                expected.error_code = number_of(own.error);
+                expected.session_id = own.session_id;
+            }
+            for _ in 0..random.usize(..3) {
+                let name = if version > FLEXIBLE {
+                    TopicRef::Id(uuid::Uuid::from_u128(random.u128(..)))
+                } else {
+                    TopicRef::Name("t".repeat(random.usize(..250)))
+                };
                 let mut topic = FetchableTopicResponse::default()
-                    .with_topic(text(&"t".repeat(random.usize(..250))))
-                    .with_topic_id(uuid::Uuid::from_u128(random.u128(..)));
-                let mut with_news = topic.clone();
-                for _ in 0..random.u8(..6) {
-                    if random.bool() {
-                        let (index, end) = (random.i32(..), random.i64(..));
-                        let it = PartitionData::default().with_partition_index(index);
-                        let it = it.with_log_start_offset(1).with_last_stable_offset(2);
-                        topic.partitions.push(it.with_high_watermark(end));
-                        quiet.push(Quiet {
-                            place: (topic_at, with_news.partitions.len()),
-                            index,
-                            offsets: Some([1, 2, end]),
-                        });
-                        continue;
-                    }
-                    let (mut records, mut expected) = (Slices::default(), Vec::new());
-                    for _ in 0..random.u8(..5) {
-                        let bytes = Bytes::from(vec![random.u8(..); random.usize(..6000)]);
-                        expected.extend_from_slice(&bytes);
-                        if random.bool() {
-                            records.copied.extend_from_slice(&bytes);
-                        } else {
-                            large.extend((!bytes.is_empty()).then(|| bytes.clone()));
-                            records.push(bytes);
-                        }
-                    }
-                    let aborted = AbortedTransaction::default().with_first_offset(random.i64(..));
-                    let mut it = PartitionData::default()
-                        .with_partition_index(random.i32(..))
-                        .with_error_code(random.i16(..))
-                        .with_high_watermark(random.i64(..))
-                        .with_last_stable_offset(random.i64(..))
-                        .with_log_start_offset(random.i64(..))
-                        .with_aborted_transactions(Some(vec![aborted; random.usize(..3)]))
-                        .with_records(Some(expected.into()));
-                    if random.bool() {
-                        it.diverging_epoch.epoch = random.i32(..);
-                    }
-                    if random.bool() && version >= FLEXIBLE {
-                        it.current_leader.leader_epoch = random.i32(..);
-                    }
-                    with_news.partitions.push(it.clone());
-                    topic.partitions.push(it);
-                    all.push(records);
+                    .with_topic(text(name.fields().0))
+                    .with_topic_id(name.fields().1);
+                let name = Rc::new(name);
+                for _ in 0..random.u8(1..6) {
+                    let (partition, data) = draw_partition(&mut random, version);
+                    own.push(&name, partition);
+                    topic.partitions.push(data);
                 }
-                response.responses.push(topic);
-                listed.responses.push(with_news);
+                expected.responses.push(topic);
             }
             if version >= ENDPOINTS {
                 let endpoint = NodeEndpoint::default().with_host(text(&"h".repeat(70)));
-                response.node_endpoints = vec![endpoint; random.usize(..3)];
-                listed.node_endpoints.clone_from(&response.node_endpoints);
+                own.endpoints = vec![endpoint; random.usize(..3)];
+                expected.node_endpoints.clone_from(&own.endpoints);
             }
             let header = Header {
                 error: Default::default(),
@@ -259,12 +295,13 @@ mod tests {
                 correlation: random.i32(..),
                 client: String::new(),
             };
-            let frame = encode(&header, &listed, all, &quiet).unwrap();
-            let expected = crate::wire::encode(&header, response).unwrap();
-            assert!(concat(&frame) == expected, "version {version}, seed {seed}");
-            let written = frame.io_slices();
-            let is_written = |it: &Bytes| written.iter().any(|out| out.as_ptr() == it.as_ptr());
-            assert!(large.iter().all(is_written), "version {version}, seed {seed}");
+            let Encoded { mut bytes, positions } = encode(&header, &own).unwrap();
+            let sizes = own.partitions.iter().map(|it| it.size).filter(|size| *size > 0);
+            for (position, size) in positions.into_iter().rev().zip(sizes.rev()) {
+                bytes.splice(position..position, vec![7; size]);
+            }
+            let expected = crate::wire::encode(&header, expected).unwrap();
+            assert!(bytes == expected, "version {version}, seed {seed}");
         }
     }
 }

@@ -56,6 +56,21 @@ impl Client {
         Ok(page)
     }
 
+    /// The part of a large append's body that the block with this index holds. The caller checks its bytes.
+    pub async fn read_fragment(
+        &self,
+        log: GroupId,
+        mut fragments: Fragments,
+        index: u64,
+        stub: ReadRequest,
+    ) -> Result<Vec<u8>, FetchError> {
+        fragments.indexes = index..index + 1;
+        let mut replies = std::pin::pin!(self.read_fragments(log, &fragments, stub));
+        let reply = replies.try_next().await?.ok_or(FetchError::Damaged)?;
+        let block = fragments.check(&reply).map_err(FetchError::BadBlocks)?;
+        Ok(block.fragment().unwrap_or_default().to_vec())
+    }
+
     async fn join(
         &self,
         log: GroupId,

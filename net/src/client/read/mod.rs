@@ -9,6 +9,7 @@
 //! | `kept` | continues in the kept log where a compacted log is trimmed, and caches its manifest |
 //! | `compacted` | the requests to both logs that compaction makes |
 //! | `pages` | several fetches in flight for a far reader |
+//! | `subscription` | the pages that the client's own node sends without a request |
 //! | `cursor` | position, checksum chain and retries |
 //! | `range` | where a cursor starts and stops |
 //! | `scan`, `search` | the first or last records of a range; records by time or by receipt |
@@ -26,6 +27,7 @@ mod pages;
 mod range;
 mod scan;
 mod search;
+mod subscription;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -41,4 +43,5 @@ pub use self::pages::Pages;
 pub use self::range::Start;
 pub use self::scan::Scan;
 pub use self::search::ResolveError;
+pub use self::subscription::{Subscription, Update};
 pub use self::values::{Fetched, Messages, Record, Tail};

@@ -64,8 +64,7 @@ pub struct ReadRequest {
     /// Whether the page is empty if its first block exceeds `size_max`. Older nodes ignore it, and so do kept logs unless
     /// `size_max` is 0.
     pub is_strict: bool,
-    /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, or once
-    /// [that memory is wanted](crate::memory::wanted_back).
+    /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon.
     pub borrows: bool,
     /// A number from [`Client::new_reader`], or 0. A node gives each reader of a connection an equal share.
     pub reader: u16,
@@ -220,21 +219,7 @@ impl Client {
         request: ReadRequest,
     ) -> impl Future<Output = Result<Page, FetchError>> + Send + use<> {
         let reply = self.fetch_blocks(log, request);
-        async move {
-            let mut reply = reply.await?;
-            let stability = reply.take_stability(request.isolation);
-            let (start, end) = (reply.first_offset.0, reply.end_offset.0);
-            // A trim can pass the start of an open transaction.
-            let stable_end = stability.as_ref().map_or(end, |it| it.stable_end.max(start));
-            let bounds = Bounds { start, stable_end, end };
-            Ok(Page {
-                stability,
-                mode: request.mode,
-                reader: request.reader,
-                reply: Some(reply),
-                ..Page::empty(log, request.from, bounds)
-            })
-        }
+        async move { Ok(Page::stored(log, request, reply.await?)) }
     }
 }
 
@@ -281,6 +266,21 @@ impl Page {
         }
     }
 
+    pub(super) fn stored(log: GroupId, request: ReadRequest, mut reply: FetchedBlocks) -> Self {
+        let stability = reply.take_stability(request.isolation);
+        let start = reply.first_offset.0;
+        let end = reply.end_offset.0;
+        // A trim can pass the start of an open transaction.
+        let stable_end = stability.as_ref().map_or(end, |it| it.stable_end.max(start));
+        Self {
+            stability,
+            mode: request.mode,
+            reader: request.reader,
+            reply: Some(reply),
+            ..Self::empty(log, request.from, Bounds { start, stable_end, end })
+        }
+    }
+
     /// Records that compaction has kept.
     pub(super) fn kept(log: GroupId, from: u64, bounds: Bounds, kept: Vec<Records>) -> Self {
         Self { kept, ..Self::empty(log, from, bounds) }
@@ -311,18 +311,6 @@ impl Page {
     pub fn reply_size(&self) -> usize {
         let size = |it: &FetchedBlocks| it.size() + it.body.as_ref().map_or(0, Bytes::len);
         self.reply.as_ref().map_or(0, size)
-    }
-
-    /// The memory that it holds, with its decoded records.
-    #[must_use]
-    pub fn memory_size(&self) -> usize {
-        let size = |part: &Part| match part {
-            Part::Messages(it) => size_of::<Part>() + size_of_val(&it[..]),
-            Part::Batch { .. } | Part::Marker(_) => size_of::<Part>(),
-        };
-        let parts = self.parts.get().into_iter().flatten().flatten();
-        let sizes = parts.map(size).chain(self.kept.iter().map(Records::size));
-        self.reply_size() + sizes.sum::<usize>()
     }
 
     /// Set if it holds the stub of a large append, whose records need [`Client::complete`].
@@ -375,6 +363,21 @@ impl Page {
             false => Ok(vec![Part::Messages(self.kept_messages().collect())]),
         });
         parts.as_deref().map_err(|it| FetchError::BadBlocks(*it))
+    }
+
+    /// Moves out the [parts](Self::parts), or else the [kept records](Self::kept_records).
+    pub fn take_contents(&mut self) -> Result<(Vec<Part>, Vec<Records>), FetchError> {
+        if !self.kept.is_empty() {
+            return Ok((Vec::new(), std::mem::take(&mut self.kept)));
+        }
+        let parts = self.parts.take().unwrap_or_else(|| self.validate(FetchedBlocks::parts));
+        Ok((parts.map_err(FetchError::BadBlocks)?, Vec::new()))
+    }
+
+    /// The joined fragments of a large append, to which its parts refer.
+    #[must_use]
+    pub fn body(&self) -> Option<&Bytes> {
+        self.reply.as_ref()?.body.as_ref()
     }
 
     /// Who wrote the records. The same pass finds the parts, so that they need no second validation.

@@ -168,6 +168,27 @@ impl Raw {
         u32::from_be_bytes(size) as usize
     }
 
+    pub fn read_bytes(&mut self, size: usize) -> Vec<u8> {
+        let mut bytes = vec![0; size];
+        self.0.read_exact(&mut bytes).unwrap();
+        bytes
+    }
+
+    /// Completes a response of this size, whose first bytes after that size have been read.
+    pub fn receive_rest<R: Request>(
+        &mut self,
+        version: i16,
+        size: usize,
+        start: &[u8],
+    ) -> io::Result<R::Response> {
+        let mut frame = start.to_vec();
+        frame.resize(size, 0);
+        self.0.read_exact(&mut frame[start.len()..])?;
+        let mut frame = Bytes::from(frame);
+        ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
+        Ok(R::Response::decode(&mut frame, version).unwrap())
+    }
+
     /// Reads and discards a part of a response.
     pub fn skip(&mut self, size: usize) {
         self.0.read_exact(&mut vec![0; size]).unwrap();

@@ -1,10 +1,13 @@
-//! Fetch: its metrics, its limits, and how consumers share a node.
+//! Fetch: its metrics, its limits and its bounds.
 
-use std::time::Duration;
+mod stalled;
 
+use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
-use ringwood_testing::kafka::{Raw, fetch, record, records};
+use ringwood_testing::kafka::transaction::begin;
+use ringwood_testing::kafka::{Raw, fetch, record, records, text};
 use ringwood_testing::{eventually, unused_address};
 
 use super::Brokers;
@@ -76,13 +79,13 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
             faults.push(format!("{each} of {all}: {count} of {read_count} were sent"));
         }
     }
-    // The first block of native records is one batch, so it is read once. Further ones are cut.
+    // Native records are cut at the limit.
     raw.create("native", 3, 1, &[]);
     for index in 0..3 {
         brokers.fleet.feed(&format!("append native-{index}"), &"x\n".repeat(100));
     }
     let counts = consume(&mut raw, &mut fetch("native", &[0; 3], 200));
-    if counts[0] < 50 || counts.contains(&0) {
+    if counts.iter().any(|count| !(10..20).contains(count)) {
         faults.push(format!("native records: {counts:?}"));
     }
     // The large record exceeds its partition's limit, and the others fill each response.
@@ -92,140 +95,6 @@ fn limits_count_as_set_nothing_is_read_in_vain_and_each_partition_advances() {
         faults.push("the large record has to wait".into());
     }
     assert_eq!(faults, [""; 0]);
-}
-
-#[test]
-fn consumers_that_stop_reading_hold_up_no_other() {
-    let http = unused_address();
-    let brokers = Brokers::start(1, &format!("--http {http}"));
-    let [mut raw, mut follower] = [(); 2].map(|()| brokers.connect("n1"));
-    raw.create("files", 1, 1, &[("max.message.bytes", "25000000")]);
-    raw.create("events", 1, 1, &[]);
-    raw.produce("files", 0, record(vec![7; 23 << 20]));
-    raw.produce("events", 0, record(vec![7; 900_000]));
-    let large = fetch("files", &[0], 1 << 20).with_max_wait_ms(1);
-    let mut slow = [(); 4].map(|()| brokers.connect("n1"));
-    for raw in &mut slow {
-        raw.send(12, &large);
-        raw.skip(1);
-    }
-    // They have used up the memory for large records, and another consumer waits for it after a probe.
-    let mut waiting = brokers.connect("n1");
-    waiting.call(12, &large);
-    waiting.send(12, &large);
-    let mut events = fetch("events", &[0], 1 << 20);
-    for _ in 0..30 {
-        slow.iter_mut().for_each(|it| it.skip(32 << 10));
-        assert_eq!(consume(&mut follower, &mut events), [1]);
-        raw.produce("events", 0, record("x"));
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    let evicted_count = || scrape(&http)["kafka_stalled_consumers_total"] as u64;
-    assert_eq!(evicted_count(), 0, "they were still reading");
-    eventually("one that has stopped is disconnected", || evicted_count() > 0);
-    eventually("the waiting consumer is served", || {
-        let response = waiting.receive::<FetchRequest>(12).unwrap();
-        waiting.send(12, &large);
-        records(&response.responses[0].partitions[0]).len() == 1
-    });
-}
-
-#[test]
-fn hundreds_of_consumers_that_stop_reading_delay_no_replay() {
-    let http = unused_address();
-    let brokers = Brokers::start(1, &format!("--http {http}"));
-    let mut raw = brokers.connect("n1");
-    raw.create("t", 2, 1, &[]);
-    for _ in 0..8 {
-        raw.produce("t", 0, record(vec![7; 1_000_000]));
-    }
-    brokers.fleet.run("append t-1 --count 2 --size 1000000");
-    let stall = |partition, count| {
-        let mut request = fetch("t", &[0], 1 << 20);
-        request.topics[0].partitions[0].partition = partition;
-        let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
-        let mut stalled = Vec::from_iter((0..count).map(connect));
-        stalled.iter_mut().for_each(|it| it.send(12, &request));
-        stalled
-    };
-    let metric = |name: &str| scrape(&http)[name];
-    // Stored batches stay in the cache, so they take none of the listener's memory.
-    // Each wave fits in the share. A consumer that waits for memory may get an empty response, and these ask only once.
-    let mut borrowing = Vec::new();
-    while borrowing.len() < 200 {
-        borrowing.extend(stall(0, 40));
-        eventually("all have their responses", || {
-            metric("kafka_fetched_bytes_total{path=\"shared\"}") >= borrowing.len() as f64 * 1e6
-        });
-        eventually("their memory is free again", || {
-            metric("kafka_memory_bytes{for=\"records\"}") < 1e6
-        });
-    }
-    assert_eq!(metric("kafka_stalled_consumers_total") as u64, 0);
-
-    // Native records are encoded for each consumer.
-    let _holding = stall(1, 200);
-    eventually("the share is used up", || metric("kafka_memory_bytes{for=\"records\"}") > 60e6);
-    let mut request = fetch("t", &[0], 1 << 20);
-    while request.topics[0].partitions[0].fetch_offset < 8 {
-        consume(&mut raw, &mut request);
-    }
-    // The share holds 64 responses. The replay has not waited for further ones to be disconnected.
-    assert!(metric("kafka_stalled_consumers_total") < 100.0);
-}
-
-#[test]
-fn slow_consumers_of_native_records_delay_no_replay() {
-    let http = unused_address();
-    let brokers = Brokers::start(1, &format!("--http {http}"));
-    let mut raw = brokers.connect("n1");
-    raw.create("t", 1, 1, &[]);
-    brokers.fleet.run("append t-0 --count 800 --size 10000");
-    let mut request = fetch("t", &[0], 1 << 20);
-    let mut slow = Vec::new();
-    for _ in 0..150 {
-        slow.push(Raw::connect_with_small_buffers(&brokers.addresses["n1"]));
-        slow.last_mut().unwrap().send(12, &request);
-        slow.last_mut().unwrap().skip(1);
-    }
-    // They leave room, so nobody has to wait for them or to disconnect them.
-    let metrics = scrape(&http);
-    assert!(metrics["kafka_memory_bytes{for=\"records\"}"] < 50e6);
-    assert_eq!(metrics["kafka_stalled_consumers_total"] as u64, 0);
-    let mut counts = Vec::new();
-    while request.topics[0].partitions[0].fetch_offset < 800 {
-        counts.extend(consume(&mut raw, &mut request));
-    }
-    // The replay may start small too, and then gets what it asks for.
-    assert!(!counts.contains(&0), "{counts:?}");
-    assert!(counts.iter().any(|it| *it > 50), "{counts:?}");
-}
-
-#[test]
-fn a_replay_passes_consumers_that_were_fast_and_have_filled_the_share() {
-    let http = unused_address();
-    let brokers = Brokers::start(1, &format!("--http {http}"));
-    let mut raw = brokers.connect("n1");
-    raw.create("t", 1, 1, &[]);
-    brokers.fleet.run("append t-0 --count 800 --size 10000");
-    let mut request = fetch("t", &[0], 1 << 20).with_max_wait_ms(1);
-    let connect = |_| Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
-    let mut slow = Vec::from_iter((0..100).map(connect));
-    for it in slow.iter_mut().chain([&mut raw]) {
-        // A small response shows a high pace, and does not make the kernel enlarge the socket's buffer.
-        it.call(12, &fetch("t", &[799], 1 << 20));
-        it.call(12, &fetch("t", &[800], 1).with_max_wait_ms(0));
-    }
-    slow.iter_mut().for_each(|it| it.send(12, &request));
-    slow.iter_mut().for_each(|it| it.skip(1));
-    let metric = |name: &str| scrape(&http)[name];
-    let is_full = || metric("kafka_memory_bytes{for=\"records\"}") >= f64::from(64 << 20);
-    let was_full = is_full();
-    let counts = Vec::from_iter((0..6).flat_map(|_| consume(&mut raw, &mut request)));
-    // After one probe, it gets small responses from the reserve. A slow machine may have freed the share by now.
-    let is_passing = counts[2..].iter().all(|it| (1..10).contains(it));
-    assert!(is_passing || !was_full || !is_full(), "{counts:?}");
-    assert!(counts.iter().any(|it| *it > 0), "{counts:?}");
 }
 
 #[test]
@@ -250,4 +119,120 @@ fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     brokers.fleet.run("log trim t-2 --before 3000");
     let response = raw.call(12, &request).responses.remove(0);
     assert_eq!(response.partitions[2].error_code, 1, "out of range");
+}
+
+/// The sizes of the batches in a partition's records.
+fn batch_sizes(mut records: &[u8]) -> Vec<usize> {
+    let mut sizes = Vec::new();
+    while !records.is_empty() {
+        let size = 12 + u32::from_be_bytes(*records[8..].first_chunk().unwrap()) as usize;
+        sizes.push(size);
+        records = &records[size..];
+    }
+    sizes
+}
+
+#[test]
+fn native_and_cleaned_records_obey_the_limits_of_the_request_and_the_topic() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    let limit = ("max.message.bytes", "5000");
+    raw.create("native", 1, 1, &[limit]);
+    brokers.fleet.run("append native-0 --count 400 --size 500");
+    let cleaning = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1"), limit];
+    raw.create("cleaned", 1, 1, &cleaning);
+    for number in 0..400 {
+        let key = Some((number % 200).to_string().into());
+        assert_eq!(raw.produce("cleaned", 0, Record { key, ..record(vec![0; 500]) }).error_code, 0);
+    }
+    eventually("the topic is cleaned", || {
+        let response = raw.call(12, &fetch("cleaned", &[0], 1));
+        records(&response.responses[0].partitions[0]).first().is_some_and(|it| it.offset == 200)
+    });
+    for topic in ["native", "cleaned"] {
+        for (partition_size_max, size_max) in [(30_000, 1 << 20), (1 << 20, 30_000)] {
+            let request = fetch(topic, &[0], partition_size_max).with_max_bytes(size_max);
+            let partition =
+                brokers.connect("n1").call(12, &request).responses[0].partitions.remove(0);
+            let sizes = batch_sizes(&partition.records.unwrap());
+            let size: usize = sizes.iter().sum();
+            assert!((20_000..=30_000).contains(&size), "{topic}: {size}");
+            assert!(sizes.iter().all(|size| *size <= 5000), "{topic}: {sizes:?}");
+        }
+    }
+}
+
+#[test]
+fn a_full_response_checks_the_offsets_of_the_other_partitions_and_has_their_bounds() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 3, 1, &[]);
+    for number in 0..30 {
+        raw.produce("t", number % 3, record(vec![0; 1000]));
+    }
+    brokers.fleet.run("log trim t-2 --before 5");
+    for _ in 0..3 {
+        raw.call(12, &fetch("t", &[0, 0, 6], 1).with_max_bytes(1));
+    }
+    let response = raw.call(12, &fetch("t", &[1, 50, 6], 1).with_max_bytes(1)).responses.remove(0);
+    let partitions = response.partitions.iter();
+    let told = partitions.map(|it| (it.error_code, it.log_start_offset, it.high_watermark));
+    let out_of_range = (Code::OffsetOutOfRange.code(), -1, -1);
+    assert_eq!(Vec::from_iter(told), [(0, 0, 10), out_of_range, (0, 5, 10)]);
+}
+
+#[test]
+fn consumers_that_share_a_connection_each_get_their_own_isolation() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 6, 1, &[]);
+    begin(&brokers.addresses["n1"], "open");
+    let request = fetch("t", &[0; 6], 1 << 20).with_max_wait_ms(50);
+    for _ in 0..6 {
+        for (level, count) in [(1, 0), (0, 1)] {
+            let response = raw.call(12, &request.clone().with_isolation_level(level));
+            assert_eq!(records(&response.responses[0].partitions[0]).len(), count, "level {level}");
+        }
+    }
+}
+
+#[test]
+fn a_consumer_at_the_end_costs_the_shard_no_request() {
+    let http = unused_address();
+    let brokers = Brokers::start(1, &format!("--http {http}"));
+    let [mut writer, mut reader] = [(); 2].map(|()| brokers.connect("n1"));
+    writer.create("t", 20, 1, &[]);
+    let mut request = fetch("t", &[0; 20], 1 << 20);
+    eventually("all partitions are watched", || {
+        reader.call(12, &request.clone().with_max_wait_ms(10));
+        scrape(&http).get("kafka_subscriptions_total") >= Some(&20.0)
+    });
+    let read_count = || scrape(&http)["kafka_log_reads_total"];
+    let count_before = read_count();
+    for number in 0..60 {
+        // Longer than a poll would wait.
+        if number == 30 {
+            reader.call(12, &request.clone().with_max_wait_ms(1_500));
+        }
+        reader.send(12, &request);
+        writer.produce("t", number % 7, record("x"));
+        let response = reader.receive::<FetchRequest>(12).unwrap().responses.remove(0);
+        assert_eq!(records(&response.partitions[number as usize % 7]).len(), 1);
+        request.topics[0].partitions[number as usize % 7].fetch_offset += 1;
+    }
+    // On a busy machine, the consumer may count as idle for a moment.
+    assert!(read_count() - count_before < 5.0);
+
+    // A quiet partition's news needs no read either.
+    let opened = reader.call(12, &request.clone().with_session_epoch(0).with_max_wait_ms(1));
+    let mut next = fetch("t", &[], 1).with_session_id(opened.session_id).with_max_wait_ms(10);
+    brokers.fleet.run("log trim t-3 --before 2");
+    eventually("the session reports the new start", || {
+        next.session_epoch = next.session_epoch.max(0) + 1;
+        let topics = reader.call(12, &next).responses;
+        topics.first().is_some_and(|topic| {
+            assert_eq!((&topic.topic, topic.partitions.len()), (&text("t"), 1));
+            (topic.partitions[0].partition_index, topic.partitions[0].log_start_offset) == (3, 2)
+        })
+    });
 }

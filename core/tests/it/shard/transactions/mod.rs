@@ -2,6 +2,7 @@
 
 mod careless;
 mod faults;
+mod subscriptions;
 
 use ringwood_core::client::{
     AppendError, FetchRequest, FetchedBlocks, Isolation, Message, Options, Records, RecordsBuilder,

@@ -9,6 +9,8 @@ use ringwood_net::ring::{TcpProgress, tcp_progress};
 use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::tcp::ReadHalf;
 
+use crate::api::fetch::Socket;
+
 pub(super) struct Incoming<'a>(pub(super) RefCell<ReadHalf<'a>>);
 
 impl Incoming<'_> {
@@ -25,6 +27,16 @@ impl Incoming<'_> {
 
     pub(super) fn progress(&self) -> Option<TcpProgress> {
         tcp_progress(self.0.borrow().as_ref())
+    }
+}
+
+impl Socket for Incoming<'_> {
+    fn acknowledged_size(&self) -> u64 {
+        self.progress().map_or(0, |progress| progress.acknowledged_size)
+    }
+
+    async fn has_room(&self) -> std::io::Result<()> {
+        std::future::poll_fn(|context| self.0.borrow().as_ref().poll_write_ready(context)).await
     }
 }
 

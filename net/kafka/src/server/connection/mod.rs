@@ -1,12 +1,11 @@
 //! One client connection. Replies leave in the order of the requests. A Produce request starts as
 //! soon as it arrives; any other is decoded only in its turn.
 
-mod consumer;
 mod enlist;
 mod incoming;
 mod sender;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -21,17 +20,16 @@ use kafka_protocol::protocol::StrBytes;
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 use ringwood_net::security::handshake_failure;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
-use self::consumer::Consumer;
 use self::enlist::Enlisted;
 use self::incoming::Incoming;
 use self::sender::{Prober, Sender};
-use crate::api::fetch::Fetched;
+use crate::api::fetch::{self, Consumer};
 use crate::api::produce::{Producer, Submitted};
 use crate::budget::throttle::{HEAD_SIZE, Metered, classify};
 use crate::budget::{Charge, ELEMENT_SIZE, Owner};
@@ -45,9 +43,8 @@ use crate::server::relay::{awaits_rebalance, is_for_coordinator};
 use crate::server::stalls::Announced;
 use crate::server::stop::{OwedReplies, OwedReply, linger, unless_stalled};
 use crate::wire::reader::Reader;
-use crate::wire::request::{self, Header, Query, Request};
-use crate::wire::slices::Slices;
-use crate::wire::{self, encode};
+use crate::wire::request::{self, Fetch, Header, Query, Request};
+use crate::wire::{self, Frame, encode};
 
 pub(super) const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
@@ -107,6 +104,13 @@ enum Work {
     ApiVersions,
     /// With the whole request.
     Query(Reader, User, Bytes),
+}
+
+/// What is sent for a request.
+enum Answer {
+    Frame(Frame),
+    /// With the charge for its records, and the user whose right to them is checked again.
+    Records(fetch::Reply, Charge, User),
 }
 
 /// Serves a connection, and closes it unless it authenticates in time.
@@ -429,7 +433,8 @@ impl Connection<'_> {
         mut disconnected: watch::Receiver<()>,
     ) -> Option<()> {
         let (broker, mut announced) = (self.broker, None);
-        let (mut consumer, mut has_left) = (Consumer::new(broker), disconnected.clone());
+        let mut consumer = None;
+        let mut has_left = disconnected.clone();
         // Moving a deadline further is much cheaper than a new timer.
         let mut idle = pin!(sleep(IDLE_TIMEOUT));
         let mut sender_check = pin!(sleep(SENDER_CHECK_INTERVAL));
@@ -467,16 +472,16 @@ impl Connection<'_> {
             let budget = &self.broker.budget;
             let mut charge = budget.replies.charge(&owner, 0);
             let (mut is_last, mut _window) = (false, Vec::new());
-            let frame: Slices = match work {
+            let answer = match work {
                 Work::ApiVersions => {
-                    api_versions(&header, self.broker.cluster.topology().level)?.into()
+                    Answer::Frame(api_versions(&header, self.broker.cluster.topology().level)?)
                 }
                 Work::Sasl(reply) => {
                     is_last = reply.is_failure();
-                    match reply {
-                        Reply::Handshake(response) => encode(&header, response)?.into(),
-                        Reply::Authenticate(response) => encode(&header, response)?.into(),
-                    }
+                    Answer::Frame(match reply {
+                        Reply::Handshake(response) => encode(&header, response)?,
+                        Reply::Authenticate(response) => encode(&header, response)?,
+                    })
                 }
                 Work::Produce(mut submitted) => {
                     _window = std::mem::take(&mut submitted.window);
@@ -513,7 +518,7 @@ impl Connection<'_> {
                             _ => return None,
                         }
                     }
-                    wire::encode_small(&header, response)?.into()
+                    Answer::Frame(wire::encode_small(&header, response)?)
                 }
                 Work::Query(mut body, user, bytes) => {
                     if memory.0.is_none() || !has_small_reply(header.key) {
@@ -528,56 +533,71 @@ impl Connection<'_> {
                         charge.set(size + body.element_count() * ELEMENT_SIZE);
                     }
                     drop((body, memory));
-                    let announcer = broker.stalls.on_query(&query);
-                    let bytes = is_for_coordinator(&query).then_some(bytes);
-                    let answer = async {
-                        if let Some(bytes) = bytes
-                            && let Some(frame) =
-                                Box::pin(broker.relay(&header, &bytes, self.peer, &user)).await
-                        {
-                            return frame.map(Slices::from);
+                    if let Query::Fetch(request) = query {
+                        drop(bytes);
+                        let consumer =
+                            consumer.get_or_insert_with(|| Consumer::new(&broker.cluster, budget));
+                        let fetch = self.fetch(&header, request, &user, metered, consumer, &charge);
+                        let (reply, records) = Box::pin(fetch).await?;
+                        if user.must_log_in_again() {
+                            return None;
                         }
-                        self.answer(&header, query, &user, metered, &mut consumer, &mut charge)
-                            .await
-                    };
-                    let frame = tokio::select! {
-                        biased;
-                        _ = disconnected.changed(), if is_change(header.key) => return None,
-                        frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
-                        // A consumer that closes during a rebalance has queued its LeaveGroup behind this.
-                        _ = has_left.changed(), if header.key == ApiKey::JoinGroup => {
-                            self.sender.on_unanswered();
-                            continue;
+                        Answer::Records(reply, records, user)
+                    } else {
+                        let announcer = broker.stalls.on_query(&query);
+                        let answer = self.answer(&header, query, &user, bytes);
+                        let frame = tokio::select! {
+                            biased;
+                            _ = disconnected.changed(), if is_change(header.key) => return None,
+                            frame = Box::pin(answer) => frame.filter(|_| !user.must_log_in_again())?,
+                            // A consumer that closes during a rebalance has queued its LeaveGroup behind this.
+                            _ = has_left.changed(), if header.key == ApiKey::JoinGroup => {
+                                self.sender.on_unanswered();
+                                continue;
+                            }
+                        };
+                        if let Some(producer) = announcer.filter(|_| header.error.get() == 0) {
+                            announced = Some(broker.stalls.announce(producer));
                         }
-                    };
-                    if let Some(producer) = announcer.filter(|_| header.error.get() == 0) {
-                        announced = Some(broker.stalls.announce(producer));
+                        Answer::Frame(frame)
                     }
-                    frame
                 }
             };
             drop(wait);
             count();
-            let frame = self.sender.on_reply(frame)?;
+            let has_probed = self.sender.on_reply();
             let began_at = clock::now();
             let was_last = self.sender.is_idle();
-            charge.set(frame.memory_size() + frame.copied.capacity() - frame.copied.len());
-            let (size, written_size) = (frame.len(), Cell::new(0));
-            let charge = RefCell::new(charge);
-            let stalled = async |cached_size: &dyn Fn() -> usize| {
-                let lent = budget.borrow_from_cache(&charge, cached_size, TRANSFER_TIMEOUT);
-                lent.await.ok_or_else(|| ErrorKind::TimedOut.into())
-            };
-            let write = frame.write(&mut writer, stalled, &written_size);
-            let progress = || (written_size.get(), incoming.unsent_size());
-            tokio::select! {
-                biased;
-                result = self.transfer(&owner, size, write) => result?,
-                () = budget.eviction(&charge, progress), if header.key == ApiKey::Fetch => {
-                    broker.counters.stalled_consumers.fetch_add(1, Ordering::Relaxed);
-                    return self.refuse("it left records unread while other consumers waited for memory");
+            let size = match answer {
+                Answer::Frame(frame) => {
+                    let unsent = if has_probed { frame.strip_prefix(&[0])? } else { &frame };
+                    charge.set(frame.capacity());
+                    let write = async {
+                        writer.write_all(unsent).await?;
+                        writer.flush().await
+                    };
+                    self.transfer(&owner, frame.len(), write).await?;
+                    frame.len()
                 }
-            }
+                Answer::Records(reply, records, user) => {
+                    assert!(!has_probed, "a probe belongs to the reply to a Produce request");
+                    let consumer = consumer.as_ref().expect("it has made the reply");
+                    let size = reply.unsent_size();
+                    charge.set(reply.fixed_size());
+                    let send = async {
+                        let sent =
+                            consumer.send(&user, reply, records, &mut writer, incoming).await;
+                        if let Err(error) = &sent
+                            && error.kind() == ErrorKind::Other
+                        {
+                            self.refuse::<()>(&error.to_string());
+                        }
+                        sent
+                    };
+                    self.transfer(&owner, charge.size(), send).await?;
+                    size
+                }
+            };
             self.sender.on_written(began_at, size, was_last, header.key == ApiKey::Fetch);
             if is_last {
                 return None;
@@ -585,41 +605,52 @@ impl Connection<'_> {
         }
     }
 
-    /// A Fetch replaces `charge` with one for its records.
+    /// Answers any query other than a Fetch. `bytes` has the whole request.
     async fn answer(
         &self,
         header: &Header,
         query: Query,
         user: &User,
+        bytes: Bytes,
+    ) -> Option<Frame> {
+        if is_for_coordinator(&query)
+            && let Some(frame) = Box::pin(self.broker.relay(header, &bytes, self.peer, user)).await
+        {
+            return frame;
+        }
+        drop(bytes);
+        Box::pin(self.broker.route(header, self.peer, query, user)).await
+    }
+
+    /// `charge` is that of the request. Returns the reply, and the charge for its records.
+    async fn fetch(
+        &self,
+        header: &Header,
+        mut request: Fetch,
+        user: &User,
         metered: Option<Metered>,
         consumer: &mut Consumer<'_>,
-        charge: &mut Charge,
-    ) -> Option<Slices> {
-        let Query::Fetch(mut request) = query else {
-            // Unboxed, its large state would be copied for each fetch too.
-            let frame = Box::pin(self.broker.route(header, self.peer, query, user));
-            return frame.await.map(Slices::from);
-        };
+        charge: &Charge,
+    ) -> Option<(fetch::Reply, Charge)> {
         // A consumer that is sent to a broker that it cannot reach would never get a record.
         if !self.broker.cluster.survey().is_everywhere(&self.port.name) {
-            (request.follows_leaders, request.rack) = (false, String::new());
+            request.follows_leaders = false;
+            request.rack.clear();
         }
         if let Some(metered) = &metered {
             request.size_max = request.size_max.min(metered.fetch_size_max());
             request.size_min = request.size_min.min(request.size_max);
         }
-        let is_over_quota = metered.as_ref().is_some_and(|it| it.is_overdue);
-        let Fetched { mut response, records: slices, quiet, .. } =
-            consumer.fetch(user, request, is_over_quota, charge).await;
+        let is_over_quota = metered.as_ref().is_some_and(|metered| metered.is_overdue);
+        let mut fetched = consumer.fetch(user, request, is_over_quota, charge).await;
         if let Some(mut metered) = metered {
-            metered.charge(slices.iter().map(Slices::len).sum());
-            response.throttle_time_ms =
+            metered.charge(fetched.records_size());
+            fetched.response.throttle_time_ms =
                 self.broker.throttle.throttle_time(&metered, &user.owner, &header.client);
         }
-        response
-            .node_endpoints
-            .retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
-        wire::fetch::encode(header, &response, slices, &quiet)
+        let endpoints = &mut fetched.response.endpoints;
+        endpoints.retain_mut(|it| self.readdress(it.node_id, &mut it.host, &mut it.port));
+        fetched.encode(header)
     }
 
     /// Replaces a broker's default address in a hint with that of this port. False if it has none.

@@ -22,7 +22,6 @@ use super::Job;
 use super::incoming::Incoming;
 use crate::api::produce::Origin;
 use crate::server::Broker;
-use crate::wire::slices::Slices;
 
 /// The kernel reports no acknowledgement, so the socket is examined after pauses of at least this length.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -116,13 +115,10 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Call it just before a reply is written. Returns `None` if the reply contradicts the probe.
-    pub(super) fn on_reply(&self, mut frame: Slices) -> Option<Slices> {
-        if self.has_probed.take() && frame.copied.remove(0) != 0 {
-            return None;
-        }
+    /// Call it just before a reply is written. Returns whether a probe has sent its first byte, which must be 0.
+    pub(super) fn on_reply(&self) -> bool {
         self.open_count.update(|count| count - 1);
-        Some(frame)
+        self.has_probed.take()
     }
 
     /// A reply has been handed to the kernel, from `began_at` on. `was_last` is the result of

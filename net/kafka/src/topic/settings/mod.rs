@@ -403,9 +403,13 @@ impl Rules {
         Ok(())
     }
 
+    pub(crate) fn batch_size_max(&self) -> usize {
+        self.size_max.map_or(SIZE_MAX, |size| size as usize)
+    }
+
     /// Checks the size of a batch as it was sent.
     pub(crate) fn check_size(&self, size: usize) -> Result<(), Error> {
-        check_size(size, self.size_max.unwrap_or(SIZE_MAX as u64))
+        check_size(size, self.batch_size_max() as u64)
     }
 
     /// Checks a record as its producer sent it.

@@ -363,11 +363,15 @@ impl Scrape {
             ("rack", kafka.rack_hints.load(Ordering::Relaxed)),
         ])?;
         let count = kafka.stalled_consumers.load(Ordering::Relaxed);
-        out.counter("kafka_stalled_consumers", "Connections that were closed because their unread records held memory that other consumers waited for.", count)?;
+        out.counter("kafka_stalled_consumers", "Connections that were closed because their unread records were released, and could not be read again.", count)?;
+        out.counter("kafka_released_bytes", "Records that unsent replies have dropped from memory.", kafka.released_bytes.load(Ordering::Relaxed))?;
+        out.counter("kafka_reread_bytes", "Records that unsent replies have read again.", kafka.reread_bytes.load(Ordering::Relaxed))?;
+        out.counter("kafka_log_reads", "Reads and long polls that the listener has made for consumers.", kafka.log_reads.load(Ordering::Relaxed))?;
+        out.counter("kafka_subscriptions", "Subscriptions to this node's logs that the listener has started.", kafka.subscriptions.load(Ordering::Relaxed))?;
         let count = kafka.stalled_offsets.load(Ordering::Relaxed);
         out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
         out.counter("kafka_abandoned_batches", "Batches that were not forwarded or not sent again, because their producer had left or was told of a failure.", kafka.abandoned_batches.load(Ordering::Relaxed))?;
-        out.counter("kafka_producer_probes", "Checks that a producer is still connected, before a batch that follows a silence is forwarded.", kafka.producer_probes.load(Ordering::Relaxed))?;
+        out.counter("kafka_producer_probes", "Checks that a producer is still connected, before its batch is forwarded.", kafka.producer_probes.load(Ordering::Relaxed))?;
         out.counter("kafka_reused_sequences", "Batches whose sequence was already stored with other records, or in an earlier transaction.", kafka.reused_sequences.load(Ordering::Relaxed))?;
         out.counter("kafka_added_partitions", "Partitions that the listener has added to transactions for Produce requests.", kafka.added_partitions.load(Ordering::Relaxed))?;
         out.counter("kafka_relayed_requests", "Requests that were passed to a coordinator whose node lacks their listener.", kafka.relayed.load(Ordering::Relaxed))?;

@@ -85,7 +85,6 @@ fn a_producer_that_names_the_id_0_is_new() {
     let epochs = [(); 2]
         .map(|()| brokers.ask(4, &request, |it| it.error_code).map(|it| it.1.producer_epoch));
     assert_eq!(epochs, [Ok(0), Ok(1)]);
-    let forgotten =
-        request.with_transactional_id(Some(text("y"))).with_producer_id(9.into());
+    let forgotten = request.with_transactional_id(Some(text("y"))).with_producer_id(9.into());
     assert_eq!(brokers.ask(4, &forgotten, |it| it.error_code).err(), Some(Code::ProducerFenced));
 }
