@@ -167,9 +167,13 @@ impl Campaign {
 
     /// Reads every record from one node's replica.
     fn check(&self, node: usize) {
+        self.check_from(node, self.offsets.start);
+    }
+
+    fn check_from(&self, node: usize, start: u64) {
         let mut wire = Wire::greet(&self.nodes.addresses[node]);
         for log in 0..self.workload.log_count {
-            let mut next = self.offsets.start;
+            let mut next = start;
             eventually("the replica has all records", || {
                 while next < self.offsets.end {
                     wire.fetch(log + 1, next, ReadMode::AnyReplica);

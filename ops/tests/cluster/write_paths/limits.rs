@@ -7,12 +7,19 @@ use ringwood_testing::file_system::xfs_of_size;
 use ringwood_testing::stderr;
 
 use super::*;
+use crate::offline::await_checkpoint;
 
 const SHARING: Workload =
     Workload { log_count: 6, record_size: 32 << 10, record_count: 720, watched: "shared" };
 
+/// The bytes that [`Campaign::written`] appends before it lets the first node catch up.
+const STEP_SIZE: u64 = JOURNAL_FILE_SIZE / 16;
+
 impl Campaign {
-    /// Starts the nodes, and writes until the first has watched files.
+    /// Starts the nodes, and writes at least the workload's records, until the first node has two shared files.
+    ///
+    /// A node shares a journal file some time after that file is complete, and only if it consists mostly of untrimmed
+    /// records. It copies the file if the journal is idle for 2 s. So this neither trims nor pauses.
     fn written(
         home: TempDir,
         disks: Option<Vec<FileSystem>>,
@@ -20,12 +27,18 @@ impl Campaign {
         workload: Workload,
     ) -> Self {
         let mut campaign = Self::new(home, disks, count, workload);
-        let is_written = (0..DAMAGE_ATTEMPTS).any(|_| {
-            campaign.trim();
-            campaign.cycle(&[], Duration::ZERO, false);
-            campaign.files(0, "").len() >= 3
-        });
-        assert!(is_written, "the records are copied into segments");
+        let size_per_offset = u64::from(workload.log_count) * workload.record_size as u64;
+        let end_max = workload.record_count + 4 * JOURNAL_FILE_SIZE / size_per_offset;
+        while campaign.offsets.end < workload.record_count
+            || campaign.files(0, ".journal").len() < 2
+        {
+            let start = campaign.offsets.end;
+            assert!(start < end_max, "the records are copied into segments");
+            campaign.offsets.end += STEP_SIZE / size_per_offset;
+            let endpoints = campaign.nodes.addresses.clone();
+            block_on(workload.append(endpoints, start..campaign.offsets.end));
+            campaign.check_from(0, start);
+        }
         campaign
     }
 
@@ -107,7 +120,8 @@ fn a_start_notices_a_missing_shared_file_and_repairs_it_in_the_room_of_one_segme
     };
     let workload = Workload { log_count: 1, record_count: 4_400, ..SHARING };
     let mut campaign = Campaign::written(home, Some(disks), 3, workload);
-    campaign.check(0);
+    // Records that wait in the journal would take the room of the repair. Less than 4 MiB of them stay there.
+    await_checkpoint(&campaign.nodes.dirs[0], campaign.offsets.end - 128);
     campaign.stop(0);
     // Its space does not return.
     let lost = campaign.files(0, ".journal").remove(0);
