@@ -125,7 +125,9 @@ pub enum ConfigError {
         path: PathBuf,
     },
     /// The directory has no identity file.
-    #[error("{path} is not an initialised data directory: run `ringwood init` first")]
+    #[error(
+        "{path} has no node.toml: put that file back, or run `ringwood init` first if the node is new"
+    )]
     NotInitialised {
         /// The directory.
         path: PathBuf,
@@ -429,6 +431,20 @@ pub fn is_unused(dir: &Path) -> std::io::Result<bool> {
         }
     }
     Ok(true)
+}
+
+/// Whether a directory has files that only a node writes, whether or not it has an identity file.
+#[doc(hidden)]
+#[must_use]
+pub fn holds_node_data(dir: &Path) -> bool {
+    let is_own = |name: &str| {
+        let numbered = ["journal-", "log-", "shard-"].iter().find_map(|it| name.strip_prefix(it));
+        numbered.is_some_and(|it| it.parse::<u32>().is_ok())
+            || CATALOG_FILES.contains(&name)
+            || [IDENTITY_COPY_FILE, crate::disk::PINS_FILE].contains(&name)
+    };
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_str().is_some_and(is_own))
 }
 
 /// Writes all files of a new directory or none, so that a node cannot start after a failed `init`.

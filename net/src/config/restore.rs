@@ -40,7 +40,11 @@ pub(crate) fn restore_with(
             if is_edit(&rejected, &text) {
                 return Err(error);
             }
-            let mut notice = format!("{error}; restored from node.toml.copy");
+            let mut notice = match error {
+                ConfigError::NotInitialised { .. } => "node.toml was missing".to_owned(),
+                error => error.to_string(),
+            };
+            notice += "; restored from node.toml.copy";
             if !rejected.is_empty() {
                 write(dir, REJECTED_FILE, &rejected).map_err(io)?;
                 notice += &format!(", and the invalid file saved as {REJECTED_FILE}");
@@ -215,7 +219,8 @@ mod tests {
         for name in names {
             fs::remove_file(home.join(name)).expect("it is there");
             assert_eq!(Identity::read(&home).expect("the other file is valid"), identity);
-            assert!(restore(&home).expect("the other file is valid").is_some());
+            let notice = restore(&home).expect("the other file is valid").expect("a notice");
+            assert!(notice.starts_with(name) && notice.contains("missing"), "{notice}");
         }
         // Both files are valid but come from different directories.
         let other = dir.path().join("other");

@@ -223,3 +223,20 @@ fn dev_avoids_a_temporary_directory_in_memory() {
     served.end();
     assert!(!dir.starts_with("/dev/shm"), "{dir}");
 }
+
+#[test]
+fn a_directory_with_data_and_without_node_toml_is_not_taken_for_a_new_one() {
+    let mut fleet = ringwood_testing::Fleet::start(1, "--logs a --shards 1");
+    fleet.feed("append a", "one\n");
+    fleet.running.clear();
+    fs::rename(fleet.dir("n1/node.toml"), fleet.dir("saved")).unwrap();
+    fs::remove_file(fleet.dir("n1/node.toml.copy")).unwrap();
+    for args in ["serve n1", "recover n1 --yes", "resume n1"] {
+        let mut command = fleet.command(args);
+        let output = exits(&mut command, "", 5, "holds a node's data");
+        assert!(!stderr(&output).contains("ringwood init n1"), "{output:?}");
+    }
+    fs::rename(fleet.dir("saved"), fleet.dir("n1/node.toml")).unwrap();
+    fleet.serve("n1", "");
+    fleet.await_records("a", "one\n");
+}

@@ -8,6 +8,7 @@ use ringwood_core::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE};
 use ringwood_net::StartError;
 use ringwood_net::client::{Client, LinkFault};
 use ringwood_net::config::ConfigError;
+use ringwood_net::config::holds_node_data;
 use ringwood_net::disk::DiskError;
 use ringwood_net::ring::{IoError, RingError};
 use rustix::io::Errno;
@@ -51,6 +52,16 @@ pub fn of_ring(error: &RingError) -> Failure {
 
 pub fn of_config(error: &ConfigError) -> Failure {
     match error {
+        ConfigError::NotInitialised { path } if holds_node_data(path) => {
+            let cause = format!(
+                "{} holds a node's data, but node.toml is missing, and there is no valid node.toml.copy",
+                path.display()
+            );
+            Failure::new(Exit::Refused, cause).fix(
+                "check the path, or put this node's own node.toml back; if it is lost, keep the directory, \
+                 whose records 'ringwood dump' prints, and see 'ringwood member replace --help'",
+            )
+        }
         ConfigError::NotInitialised { path } => {
             let path = path.display();
             Failure::new(Exit::Refused, format!("{path} is not a Ringwood data directory"))
