@@ -6,6 +6,7 @@ use super::access::{Resource, Right};
 use super::request::{Guard, Stale};
 use super::{Change, Lineage, Plan, Refusal};
 use crate::archive::Import;
+use crate::id::NodeId;
 use crate::lease;
 use crate::topology::Level;
 
@@ -114,10 +115,15 @@ pub enum Local {
         /// A history to which the node may have to give way. Release 0.1.5 ignores it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lineage: Option<Box<Lineage>>,
+        /// Lets the node report a caller that it has removed. Release 0.1.6 ignores it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sender: Option<Sender>,
     },
-    /// `bool`: whether the node's cluster has a quorum, and refuses this history as a copy's or a removed node's.
-    /// Release 0.1.6 refuses the request.
+    /// `Option<Objection>`: why the node's cluster refuses this history, if that cluster has a quorum.
+    /// Release 0.1.6 refuses this request and the next.
     Refuses(Box<Lineage>),
+    /// `Vec<String>`: the warnings about the outsiders that the node has met.
+    Outsiders,
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
     /// `()`, once the node has a catalog.
@@ -148,6 +154,13 @@ pub enum Local {
     Lineage,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),
+}
+
+/// The node that sends a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sender {
+    pub id: NodeId,
+    pub name: String,
 }
 
 /// A change that the cluster has committed.

@@ -13,6 +13,8 @@
 //! | has as many, but another last one | pauses, unless its own recovery started first |
 //! | has more, and lacks this node, its recovery or a change that it has applied | pauses |
 //! | has more, and continues this node's | sets its state aside, and joins |
+//!
+//! A recovered node also asks whether the others [refuse](super::outsiders) its own history.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +75,8 @@ pub enum Verdict {
 pub struct Outsider {
     pub(super) fork: Fork,
     pub(super) author_name: String,
+    /// Until a recovery has started, `fork` does not tell it from a later one by the same author.
+    pub(super) is_started: bool,
     pub cause: Cause,
 }
 
@@ -202,19 +206,8 @@ impl Catalog {
         let Some(split) = self.split_from(peer) else {
             return by_precedence;
         };
-        let refuse = |cause| {
-            let author_name = self.author_name(peer, split.author);
-            Verdict::Refuse(Outsider { fork: split.theirs, author_name, cause })
-        };
-        // If one node has begun both recoveries, each side can have a copy of it.
-        let own_author = split.ours.and_then(|it| it.author());
-        if witnesses.contains(&split.author) && own_author != Some(split.author) {
-            return refuse(Cause::Copy);
-        }
-        // The author was a member at `from`. If this history has not come that far, the author may have joined since.
-        let common_revision = split.ours.map_or(self.topology.revision, |it| it.from);
-        if self.known_name(split.author).is_none() && split.theirs.from < common_revision {
-            return refuse(Cause::Removed);
+        if let Some(outsider) = self.check_author(peer, witnesses) {
+            return Verdict::Refuse(outsider);
         }
         let (Some(_), Some(their_voters)) = (split.ours, peer.working_voters) else {
             return by_precedence;
@@ -222,9 +215,43 @@ impl Catalog {
         let own_voters = if self.is_quorum(witnesses) { self.catalog_voters().len() } else { 0 };
         match (own_voters.cmp(&their_voters), precedence) {
             (Ordering::Less, Ok(())) => Verdict::Pause(FollowError::OtherRecovery),
-            (Ordering::Greater, Err(_)) => refuse(Cause::Outnumbered),
+            (Ordering::Greater, Err(_)) => {
+                Verdict::Refuse(self.outsider(peer, &split, Cause::Outnumbered))
+            }
             _ => by_precedence,
         }
+    }
+
+    /// The member whose answer can show that another history began on a copy, even before that history has started.
+    #[must_use]
+    pub fn possible_original(&self, peer: &Lineage) -> Option<NodeId> {
+        let author = self.first_difference(peer)?.author;
+        self.members.contains_key(&author).then_some(author)
+    }
+
+    /// The other history as an outsider, if its author is a witness or was removed. That history need not have started.
+    pub(super) fn check_author(
+        &self,
+        peer: &Lineage,
+        witnesses: &BTreeSet<NodeId>,
+    ) -> Option<Outsider> {
+        let split = self.first_difference(peer)?;
+        // If one node has begun both recoveries, each side can have a copy of it.
+        let own_author = split.ours.and_then(|it| it.author());
+        if witnesses.contains(&split.author) && own_author != Some(split.author) {
+            return Some(self.outsider(peer, &split, Cause::Copy));
+        }
+        // The author was a member at `from`. If this history has not come that far, the author may have joined since.
+        let common_revision = split.ours.map_or(self.topology.revision, |it| it.from);
+        if self.known_name(split.author).is_none() && split.theirs.from < common_revision {
+            return Some(self.outsider(peer, &split, Cause::Removed));
+        }
+        None
+    }
+
+    fn outsider(&self, peer: &Lineage, split: &Split, cause: Cause) -> Outsider {
+        let author_name = self.author_name(peer, split.author);
+        Outsider { fork: split.theirs, author_name, is_started: peer.is_started(), cause }
     }
 
     /// Says where another history leaves this node's, for the message of a node that pauses.
@@ -241,6 +268,11 @@ impl Catalog {
         if self.ignores(peer) {
             return None;
         }
+        self.first_difference(peer)
+    }
+
+    /// The same, also for a recovery that has not started.
+    fn first_difference(&self, peer: &Lineage) -> Option<Split> {
         let own_forks = self.forks();
         peer.recoveries().into_iter().find_map(|theirs| {
             let ours = own_forks.iter().copied().find(|it| it.era == theirs.era);
@@ -257,12 +289,12 @@ impl Catalog {
         !peer.is_started() && !self.is_detached
     }
 
-    fn catalog_voters(&self) -> &[NodeId] {
+    pub(super) fn catalog_voters(&self) -> &[NodeId] {
         self.topology.logs.get(&CATALOG).map_or(&[], |log| &log.voters)
     }
 
     /// The name of a member, or of a node that a recovery has shut out.
-    fn known_name(&self, node: NodeId) -> Option<&str> {
+    pub(super) fn known_name(&self, node: NodeId) -> Option<&str> {
         let known = self.topology.nodes.get(&node).or(self.former_nodes.get(&node))?;
         Some(&known.name)
     }

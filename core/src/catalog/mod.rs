@@ -57,7 +57,7 @@ pub use self::health::Health;
 use self::lineage::Fork;
 pub use self::lineage::{Cause, Lineage, Outsider, Verdict};
 use self::moves::{Move, Running};
-pub use self::outsiders::Outsiders;
+pub use self::outsiders::{Objection, Outsiders};
 pub use self::racks::Racks;
 pub use self::recover::Recovery;
 use self::request::Decisions;

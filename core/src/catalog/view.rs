@@ -57,6 +57,10 @@ pub struct Overview {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub healing: Vec<String>,
+    /// The outsiders that the members have met, and the members that cannot apply a change.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// By name.
     pub members: Vec<MemberView>,
     /// In order of creation.
@@ -332,6 +336,7 @@ impl Catalog {
             archive_waiting: archive.and_then(|it| it.grace.waiting()),
             topic_defaults: self.topology.topic_defaults,
             healing: Vec::new(),
+            warnings: Vec::new(),
             time: None,
             earliest_time: None,
             revision: self.topology.revision,

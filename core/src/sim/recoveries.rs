@@ -3,15 +3,17 @@
 //!
 //! - **Rivals.** An operator recovers any node at any time, and the network splits. One history must continue.
 //! - **Outsiders.** A cluster serves and replaces members. An operator copies disks, and recovers the copies and the
-//!   retired machines. No member may pause or leave the cluster's history.
+//!   retired machines, some of which start without a network. No member may pause or leave the cluster's history, also when
+//!   the members then restart one by one. No outsider that reaches a member may go on serving.
 //!
-//! The recovery, the verdict and the state machine are the shipped ones. Each history's log is one state, because the
+//! The recovery, the verdict, the objections and the state machine are the shipped ones. Each history's log is one state, because the
 //! rest of the simulator tests Raft.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::{
-    Action, Catalog, Cause, Change, Follower, Health, Lineage, LogOptions, Outsiders, Verdict,
+    Action, Catalog, Cause, Change, Follower, Health, Lineage, LogOptions, Objection, Outsiders,
+    Verdict,
 };
 use crate::id::{Nanos, NodeId, UnixSeconds};
 use crate::placement::Placement;
@@ -31,6 +33,8 @@ struct Machine {
     outsiders: Outsiders,
     is_on: bool,
     has_paused: bool,
+    /// The disk is from before the cluster's real recovery, so a recovery of it is a rival, and may start.
+    predates_recovery: bool,
     /// The clock is ahead by this many seconds.
     clock_offset: u64,
     /// Messages pass only between machines on one side.
@@ -54,6 +58,14 @@ struct World {
     messages: Vec<Message>,
     /// The cause of each refusal so far.
     refusals: Vec<Cause>,
+    objections: Vec<Heeded>,
+}
+
+/// An objection for which a machine has paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Heeded {
+    objection: Objection,
+    is_before_start: bool,
 }
 
 /// Runs both stories for one seed.
@@ -91,14 +103,13 @@ fn run_rivals(seed: u64) -> usize {
         "nodes that reach each other serve one history"
     );
     assert!(
-        world.refusals.iter().all(|it| *it == Cause::Outnumbered),
+        world.refusals.iter().all(|it| *it == Cause::Outnumbered) && world.objections.is_empty(),
         "a real recovery is not taken for that of a copy or a removed node"
     );
     NODE_COUNT - running.len()
 }
 
-/// Returns the causes for which outsiders were refused.
-fn run_outsiders(seed: u64) -> Vec<Cause> {
+fn run_outsiders(seed: u64) -> World {
     let mut world = World::new(seed);
     let mut members = Vec::from_iter(0..NODE_COUNT);
     world.create_log(0);
@@ -117,12 +128,19 @@ fn run_outsiders(seed: u64) -> Vec<Cause> {
             (1, Some(position)) => members[position] = world.replace(machine),
             (2, Some(_)) => world.create_log(machine),
             (1..=3, None) => world.recover_with_any(machine),
-            (4, _) => world.start(machine),
+            (4, None) => world.boot_late(machine, &members),
             (5, _) => world.ask(machine),
             _ => world.deliver(),
         }
     }
     world.heal();
+    for machine in 0..world.machines.len() {
+        assert!(
+            !world.is_running(machine) || !world.is_outsider(machine, &members),
+            "an outsider that reaches a member pauses"
+        );
+    }
+    world.restart_one_by_one(&members);
     for member in members {
         assert!(!world.machines[member].has_paused, "no outsider stops a member");
         assert!(
@@ -130,7 +148,7 @@ fn run_outsiders(seed: u64) -> Vec<Cause> {
             "no outsider takes over a member"
         );
     }
-    world.refusals
+    world
 }
 
 impl World {
@@ -147,6 +165,7 @@ impl World {
             heads: vec![Follower::new(head.clone())],
             messages: Vec::new(),
             refusals: Vec::new(),
+            objections: Vec::new(),
         };
         for voter in voters {
             let machine = world.add_machine(voter.id, head.clone());
@@ -163,6 +182,7 @@ impl World {
             outsiders: Outsiders::default(),
             is_on: false,
             has_paused: false,
+            predates_recovery: false,
             clock_offset: self.rng.below(STEP_COUNT),
             side: 0,
         });
@@ -196,7 +216,8 @@ impl World {
     }
 
     fn copy(&mut self, machine: usize) {
-        self.add_machine(self.machines[machine].id, self.catalog(machine).clone());
+        let copy = self.add_machine(self.machines[machine].id, self.catalog(machine).clone());
+        self.machines[copy].predates_recovery = self.machines[machine].predates_recovery;
     }
 
     fn recover_with_any(&mut self, machine: usize) {
@@ -216,10 +237,15 @@ impl World {
     /// Follows the manual. All disks are copied first, and the lost machines stay off until they boot late.
     fn recover_for_real(&mut self, survivors: &[usize]) {
         for machine in 0..NODE_COUNT {
+            self.machines[machine].predates_recovery = true;
             self.copy(machine);
-            self.machines[machine].is_on = survivors.contains(&machine);
+            let survives = survivors.contains(&machine);
+            self.machines[machine].is_on = survives;
+            self.machines[machine].predates_recovery = !survives;
         }
         let author = survivors[0];
+        // Beside an old majority, an unchanged copy of the author would be the original, and this recovery its rehearsal.
+        self.recover(NODE_COUNT + author, &[]);
         let kept = Vec::from_iter(survivors.iter().map(|it| voter(*it).name));
         self.recover(author, &kept);
         self.start(author);
@@ -236,7 +262,98 @@ impl World {
         }
     }
 
+    /// Whether the machine has a recovery that the cluster lacks, and can call a member.
+    fn is_outsider(&self, machine: usize, members: &[usize]) -> bool {
+        let own = self.catalog(machine);
+        let cluster = self.catalog(members[0]);
+        let is_called = |member: &usize| self.calls(machine, *member);
+        own.era() >= cluster.era().max(1)
+            && !cluster.shares_history(own.lineage().as_ref())
+            && members.iter().any(is_called)
+    }
+
+    /// Starts a machine that is not a member, perhaps without a network.
+    fn boot_late(&mut self, machine: usize, members: &[usize]) {
+        if self.machines[machine].is_on {
+            return;
+        }
+        self.machines[machine].side = self.rng.below(2);
+        let must_not_start = self.machines[machine].side == 0
+            && !self.machines[machine].predates_recovery
+            && self.catalog(machine).is_detached()
+            && self.is_outsider(machine, members);
+        self.start(machine);
+        assert!(
+            !must_not_start || !self.is_running(machine),
+            "an outsider that reaches a member at its start never serves"
+        );
+    }
+
+    /// The members forget their refusals, and all other machines call while some members are still down.
+    fn restart_one_by_one(&mut self, members: &[usize]) {
+        for member in members {
+            self.machines[*member].is_on = false;
+        }
+        for member in members {
+            self.start(*member);
+            for machine in (0..self.machines.len()).filter(|it| !members.contains(it)) {
+                self.ask(machine);
+            }
+            self.deliver_all();
+        }
+    }
+
+    /// Asks the machines in reach for objections, and pauses if one decides.
+    fn heed_objections(&mut self, machine: usize) {
+        let Some(lineage) = self.catalog(machine).lineage() else {
+            return;
+        };
+        let mut objections = BTreeMap::new();
+        for peer in 0..self.machines.len() {
+            if self.calls(machine, peer)
+                && self.can_reach(machine, peer)
+                && let Some(objection) = self.objection(peer, &lineage)
+            {
+                objections.insert(self.machines[peer].id, objection);
+            }
+        }
+        let me = self.machines[machine].id;
+        if let Some(objection) = self.catalog(machine).decisive_objection(me, &objections) {
+            let is_before_start = !self.machines[machine].is_on;
+            self.objections.push(Heeded { objection, is_before_start });
+            self.machines[machine].has_paused = true;
+        }
+    }
+
+    fn objection(&mut self, machine: usize, lineage: &Lineage) -> Option<Objection> {
+        let mut witnesses = self.witnesses(machine);
+        if self.catalog(machine).is_detached() || !self.catalog(machine).is_quorum(&witnesses) {
+            return None;
+        }
+        self.catch_up(machine);
+        let original = self.catalog(machine).possible_original(lineage);
+        witnesses.retain(|it| Some(*it) == original);
+        let Machine { follower, outsiders, .. } = &mut self.machines[machine];
+        outsiders.object(Nanos(self.now), follower.catalog(), lineage, &witnesses, String::new())
+    }
+
+    /// Whether the machine has the address of the other one, or of its original.
+    fn calls(&self, machine: usize, other: usize) -> bool {
+        machine != other
+            && self.catalog(machine).possible_objectors().contains(&self.machines[other].id)
+    }
+
     fn start(&mut self, machine: usize) {
+        if !self.machines[machine].is_on {
+            self.machines[machine].outsiders = Outsiders::default();
+        }
+        let asks = self.catalog(machine).asks_before_start(self.machines[machine].id);
+        if asks && !self.machines[machine].has_paused {
+            self.heed_objections(machine);
+        }
+        if self.machines[machine].has_paused {
+            return;
+        }
         self.machines[machine].is_on = true;
         if self.catalog(machine).is_detached() {
             let end = self.catalog(machine).offset();
@@ -338,16 +455,16 @@ impl World {
 
     /// Compares the machine's state with those of its members and former members, and of their copies.
     fn ask(&mut self, machine: usize) {
-        for peer in (0..self.machines.len()).filter(|it| *it != machine) {
-            let own = self.catalog(machine);
-            let id = self.machines[peer].id;
-            let is_known =
-                own.topology().nodes.contains_key(&id) || own.former_nodes().contains_key(&id);
-            if is_known && self.is_running(machine) && self.is_running(peer) {
+        if !self.is_running(machine) {
+            return;
+        }
+        for peer in 0..self.machines.len() {
+            if self.calls(machine, peer) && self.is_running(peer) {
                 self.send(machine, peer);
                 self.send(peer, machine);
             }
         }
+        self.heed_objections(machine);
     }
 
     fn send(&mut self, from: usize, to: usize) {
@@ -429,7 +546,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cause, run_outsiders, run_rivals};
+    use super::{Cause, Heeded, Objection, run_outsiders, run_rivals};
     use crate::sim::report::failure::caught;
 
     fn run_seeds<T>(default_count: u64, story: fn(u64) -> T) -> Vec<T> {
@@ -448,7 +565,14 @@ mod tests {
 
     #[test]
     fn copies_and_retired_machines_leave_the_members_alone() {
-        let refusals = run_seeds(100, run_outsiders).concat();
+        let worlds = run_seeds(100, run_outsiders);
+        for objection in [Objection::Copy, Objection::RemovedAuthor] {
+            for is_before_start in [false, true] {
+                let heeded = Heeded { objection, is_before_start };
+                assert!(worlds.iter().any(|it| it.objections.contains(&heeded)), "no {heeded:?}");
+            }
+        }
+        let refusals = Vec::from_iter(worlds.into_iter().flat_map(|it| it.refusals));
         for cause in [Cause::Copy, Cause::Removed, Cause::Outnumbered] {
             assert!(refusals.contains(&cause), "no outsider was refused as {cause:?}");
         }

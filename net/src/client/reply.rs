@@ -12,7 +12,7 @@ use ringwood_core::catalog::access::{QuotaRule, UserReply};
 use ringwood_core::catalog::call::{Accepted, CallError};
 use ringwood_core::catalog::request::Stamp;
 use ringwood_core::catalog::{
-    Catalog, Disk, Expiries, Lineage, Obstacle, Operation, Overview, Plan,
+    Catalog, Disk, Expiries, Lineage, Objection, Obstacle, Operation, Overview, Plan,
 };
 use ringwood_core::lease::{Answer, LeaseInfo};
 use ringwood_core::shard::observe::{Election, LogSize, Timings};
@@ -50,7 +50,6 @@ macro_rules! replies {
 
 replies! {
     (),
-    bool,
     u64,
     Option<u64>,
     Option<std::time::Duration>,
@@ -71,6 +70,7 @@ replies! {
     Timings,
     Option<Disk>,
     Option<Lineage>,
+    Option<Objection>,
     (Option<Disk>, Option<Expiries>),
     (Answer, u64),
     (Option<LeaseInfo>, u64),

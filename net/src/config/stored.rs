@@ -98,10 +98,16 @@ impl Founding {
 
 impl Addresses {
     pub(crate) fn of(&self, catalog: &Catalog, node: NodeId) -> Option<String> {
+        let stored = self.stored(catalog, node)?;
+        Some(self.flags.get(&node).cloned().unwrap_or(stored))
+    }
+
+    /// The address in the directory's files, which every copy of the directory has too.
+    pub(crate) fn stored(&self, catalog: &Catalog, node: NodeId) -> Option<String> {
         let member = catalog.topology().nodes.get(&node);
         let announced = &member.or(catalog.former_nodes().get(&node))?.address;
         let file = self.file.get(&node).filter(|_| !catalog.has_set_address(node));
-        Some(self.flags.get(&node).or(file).unwrap_or(announced).clone())
+        Some(file.unwrap_or(announced).clone())
     }
 
     /// The catalog's topology with these addresses.

@@ -1,4 +1,4 @@
-//! The nodes' free space, certificate expiry and obstacles. They are asked for on demand, and kept for a short time.
+//! The nodes' free space, certificate expiry, obstacles and outsiders. They are asked for on demand, and kept for a short time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -33,6 +33,8 @@ struct Answer {
     /// `None` if the node did not answer, or runs release 0.1.1.
     vitals: Option<Vitals>,
     obstacles: Vec<Obstacle>,
+    /// Its warnings about outsiders.
+    outsiders: Vec<String>,
     /// When it answered although gossip doubted it, as happens without UDP.
     cleared_at: Option<Instant>,
 }
@@ -82,6 +84,22 @@ impl Control {
         health
     }
 
+    /// What the nodes have last reported for the operator. Clients do not ask a node that has yet to enter a recovery,
+    /// so its own alarms could not tell why.
+    pub(super) fn known_warnings(&self) -> Vec<String> {
+        let catalog = self.catalog();
+        let mut warnings = BTreeSet::new();
+        for (node, answer) in &*lock(&self.disks.answers) {
+            warnings.extend(answer.outsiders.iter().cloned());
+            for obstacle in &answer.obstacles {
+                if let Obstacle::NotApplying(reason) = obstacle {
+                    warnings.insert(format!("{} {reason}", catalog.topology().name_of(*node)));
+                }
+            }
+        }
+        Vec::from_iter(warnings)
+    }
+
     /// Recent figures. This does not wait for nodes that are known to be down.
     pub(super) async fn recent_vitals(&self) -> BTreeMap<NodeId, Vitals> {
         let mut asked_at = self.disks.asked_at.lock().await;
@@ -107,10 +125,16 @@ impl Control {
                     it.cleared_at = (is_doubted && it.vitals.is_some()).then(Instant::now);
                 });
                 let known = Arc::clone(answers);
-                let obstacles = self.ask_each(nodes, Local::Obstacles, move |node, answer| {
-                    lock(&known).entry(node).or_default().obstacles = answer.unwrap_or_default().1;
+                let obstacles =
+                    self.ask_each(nodes.clone(), Local::Obstacles, move |node, answer| {
+                        lock(&known).entry(node).or_default().obstacles =
+                            answer.unwrap_or_default().1;
+                    });
+                let known = Arc::clone(answers);
+                let outsiders = self.ask_each(nodes, Local::Outsiders, move |node, answer| {
+                    lock(&known).entry(node).or_default().outsiders = answer.unwrap_or_default().1;
                 });
-                spawn_local(async { tokio::join!(vitals, obstacles) })
+                spawn_local(async { tokio::join!(vitals, obstacles, outsiders) })
             };
             drop(ask(silent));
             // Figures that come later serve the next request.

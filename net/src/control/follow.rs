@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringwood_core::catalog::access::REMOVED;
-use ringwood_core::catalog::call::{Local, Request};
+use ringwood_core::catalog::call::{Local, Request, Sender};
 use ringwood_core::catalog::{Applied, Catalog, FollowError, Lineage, era_of};
 use ringwood_core::client::Isolation;
 use ringwood_core::id::NodeId;
@@ -168,7 +168,12 @@ impl Control {
             }
             let started = Instant::now();
             sleep(COMPARE_INTERVAL).await;
-            while self.is_following.get() && started.elapsed() < COMPARE_INTERVAL_IDLE {
+            // A removed node keeps calling, so that `status` names it while it runs.
+            let is_member = || self.published().nodes.contains_key(&self.me());
+            while self.is_following.get()
+                && is_member()
+                && started.elapsed() < COMPARE_INTERVAL_IDLE
+            {
                 sleep(COMPARE_INTERVAL).await;
             }
         }
@@ -204,7 +209,13 @@ impl Control {
             .nodes
             .get(&self.me())
             .map_or_else(|| self.own_address(), |it| it.address.clone());
-        Local::Compare { revision: self.revision(), address, lineage: lineage.map(Box::new) }
+        let sender = Sender { id: self.me(), name: self.setup.identity.node_name.clone() };
+        Local::Compare {
+            revision: self.revision(),
+            address,
+            lineage: lineage.map(Box::new),
+            sender: Some(sender),
+        }
     }
 
     pub(super) async fn pull_if_behind(&self, revision: u64, address: &str) {

@@ -4,30 +4,40 @@
 //! in turn, since one may be recovered again from an earlier state. Any node asks a peer that refuses its links. A node that
 //! must pause tells its own members first, which may not reach the other side. Each of them judges for itself.
 //!
+//! A recovered node also asks at the address that its directory has for itself, where a copy of it may run.
+//!
 //! [`Catalog::judge`]: ringwood_core::catalog::Catalog::judge
 
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::Local;
-use ringwood_core::catalog::{FollowError, Lineage, Outsiders, Verdict};
+use ringwood_core::catalog::{Catalog, FollowError, Lineage, Objection, Outsiders, Verdict};
 use ringwood_core::id::{NodeId, ShardId};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Control;
+use super::survey::{Target, ask};
+use crate::client::progress::Links;
+use crate::client::reply::Reply;
 use crate::clock;
+use crate::config::{Addresses, Identity};
 use crate::event_loop::Command;
+use crate::security::Tls;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest name in DNS. An address can come from another node.
 const HOST_SIZE_MAX: usize = 253;
 
-const REFUSED_NOTICE: &str = "the cluster is running, and refuses this node's recovery, because it began on a copy of a \
-    member or on a removed node. This node now serves no client, and keeps its data; stop it";
+/// How the message of a refused outsider ends.
+const OUTSIDER_ADVICE: &str = "This node has paused, and its directory may have the only copy of some records, so keep it. To \
+    run it nevertheless, stop or isolate the other nodes, and run 'ringwood resume' on this directory";
 
 /// How the message of a paused node ends.
 const PAUSE_ADVICE: &str = "This node has paused, and its directory may have the only copy of some records, so keep it. If \
@@ -39,8 +49,6 @@ pub(super) struct State {
     unconfirmed: RefCell<BTreeSet<NodeId>>,
     outsiders: RefCell<Outsiders>,
     pause: OnceCell<Pause>,
-    /// A serving cluster has refused this node's own history.
-    is_refused: Cell<bool>,
 }
 
 /// Why this node must pause.
@@ -90,23 +98,51 @@ impl Control {
     }
 
     async fn judge(&self, peer: &Lineage) -> Verdict {
-        let mut asked = self.catalog().possible_witnesses(peer);
+        let asked = self.catalog().possible_witnesses(peer);
         let mut witnesses = BTreeSet::new();
         if !asked.is_empty() {
-            asked.remove(&self.me());
-            witnesses.insert(self.me());
-            let answers = self.ask_every_address::<Option<Lineage>>(asked, Local::Lineage).await;
-            for (node, lineage) in answers {
-                if self.catalog().shares_history(lineage.as_ref()) {
-                    witnesses.insert(node);
-                }
-            }
+            witnesses = self.find_witnesses(asked).await;
             // This node may have been down when the author was removed.
             if self.catalog().is_quorum(&witnesses) && !self.catalog().is_detached() {
                 let _ = self.catch_up().await;
             }
         }
         self.catalog().judge(self.me(), peer, &witnesses)
+    }
+
+    /// This node, and those of the others that answer with its history.
+    async fn find_witnesses(&self, mut asked: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        asked.remove(&self.me());
+        let mut witnesses = BTreeSet::from([self.me()]);
+        let answers = self.ask_every_address::<Option<Lineage>>(asked, Local::Lineage).await;
+        for (node, lineage) in answers {
+            if self.catalog().shares_history(lineage.as_ref()) {
+                witnesses.insert(node);
+            }
+        }
+        witnesses
+    }
+
+    /// Answers the node at `source`, which asks whether the cluster refuses its history.
+    pub(super) async fn objection_to(&self, peer: &Lineage, source: String) -> Option<Objection> {
+        // The first test spares a real recovery the wait for a quorum that is lost.
+        if !self.is_following.get() || self.catch_up().await.is_err() {
+            return None;
+        }
+        let original = self.catalog().possible_original(peer);
+        let witnesses = self.find_witnesses(BTreeSet::from_iter(original)).await;
+        let mut outsiders = self.lineage.outsiders.borrow_mut();
+        let objection = outsiders.object(clock::now(), &self.catalog(), peer, &witnesses, source);
+        self.changed.send_replace(());
+        objection
+    }
+
+    pub(super) fn on_removed_caller(&self, name: &str, address: Option<IpAddr>) {
+        self.lineage.outsiders.borrow_mut().record_removed(clock::now(), name, source_of(address));
+    }
+
+    pub(super) fn outsider_warnings(&self) -> Vec<String> {
+        self.lineage.outsiders.borrow().warnings(clock::now())
     }
 
     /// Pauses because the catalog's own log has another history.
@@ -150,7 +186,7 @@ impl Control {
         if let Some(Pause { reason, lineage }) = pause() {
             let _pause = self.setup.shards.pause();
             let others = self.all_nodes().into_iter().filter(|it| *it != self.me());
-            self.tell_lineage(others.collect(), lineage.clone()).await;
+            self.tell_lineage(self.locate(others.collect()), lineage.clone()).await;
             self.exclude(reason.clone()).await;
         }
     }
@@ -165,7 +201,6 @@ impl Control {
 
     async fn keep_asking(&self) {
         let (unconfirmed, mut era) = (&self.lineage.unconfirmed, 0);
-        let mut paused_shards = None;
         for turn in self.me().0 as u32 as usize.. {
             self.until(|| {
                 let catalog = self.catalog();
@@ -178,11 +213,6 @@ impl Control {
             nodes.retain(|it| is_new || asked.contains(it));
             era = self.catalog().era();
             let open = self.ask_lineage(nodes).await;
-            // Clients prefer a recovered node to all others. This one goes on calling, so that `status` names it.
-            if self.lineage.is_refused.get() && paused_shards.is_none() {
-                self.setup.notices.report(REFUSED_NOTICE.to_owned());
-                paused_shards = Some(self.setup.shards.pause());
-            }
             // Without a recovery, the next refusal brings the peer back.
             unconfirmed.borrow_mut().extend(open.into_iter().filter(|_| era > 0));
             sleep(CHECK_INTERVAL).await;
@@ -193,24 +223,26 @@ impl Control {
     async fn ask_lineage(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         nodes.retain(|it| *it != self.me());
         nodes.extend(self.former_nodes());
+        let mut targets = self.locate(nodes);
+        targets.extend(self.possible_copy());
         // A recovery that has not started may yet give way, so it stops nobody.
         let own = self.own_lineage().filter(|_| !self.catalog().is_detached());
         let mut open = Vec::new();
-        let asked_count = nodes.len();
-        let mut removal_count = 0;
+        let mut objections = BTreeMap::new();
         let mut others = Vec::new();
         let mut histories = Vec::new();
-        let on_answer = |node, answer: io::Result<(_, Option<Lineage>)>| match answer {
+        let on_answer = |node, answer: io::Result<(String, Option<Lineage>)>| match answer {
             Ok((_, peer)) if self.catalog().shares_history(peer.as_ref()) => {}
             // An older release cannot tell.
             Err(error) if error.kind() == ErrorKind::InvalidInput => {}
-            answer => {
+            Err(error) => {
                 open.push(node);
-                match &answer {
-                    Ok(_) => others.push(node),
-                    Err(error) => removal_count += usize::from(is_removal(error)),
-                }
-                if let Ok((address, Some(peer))) = answer
+                objections.extend(objection_in(Err(error)).map(|it| (node, it)));
+            }
+            Ok((address, peer)) => {
+                open.push(node);
+                others.push(Target { node, addresses: vec![address.clone()] });
+                if let Some(peer) = peer
                     && histories.iter().all(|(known, _)| *known != peer)
                 {
                     histories.push((peer, address));
@@ -218,28 +250,32 @@ impl Control {
             }
         };
         tokio::join!(
-            self.ask_each(nodes.clone(), Local::Lineage, on_answer),
-            self.tell_lineage(nodes, own.clone())
+            self.ask_at(targets.clone(), Local::Lineage, on_answer),
+            self.tell_lineage(targets, own.clone())
         );
         for (peer, address) in histories {
             self.on_lineage(peer, host_of(&address)).await;
         }
-        // With TLS, the nodes take no other request from a node that they have removed.
-        if own.is_some() && 2 * removal_count > asked_count {
-            self.lineage.is_refused.set(true);
-        }
-        if let Some(own) = own
-            && !others.is_empty()
-            && !self.lineage.is_refused.get()
-        {
-            let on_answer = |_, answer: io::Result<(_, bool)>| {
-                if let Ok((_, true)) = answer {
-                    self.lineage.is_refused.set(true);
-                }
+        if let Some(own) = own {
+            let on_answer = |node, answer: io::Result<(String, Option<Objection>)>| {
+                objections.extend(objection_in(answer.map(|it| it.1)).map(|it| (node, it)));
             };
-            self.ask_each(others, Local::Refuses(Box::new(own)), on_answer).await;
+            self.ask_at(others, Local::Refuses(Box::new(own)), on_answer).await;
+        }
+        let objection = self.catalog().decisive_objection(self.me(), &objections);
+        if let Some(objection) = objection {
+            self.begin_pause(Pause { reason: reason_for(objection), lineage: None });
         }
         open
+    }
+
+    /// Where another recovery of this node's directory may run, unless this process listens there.
+    fn possible_copy(&self) -> Option<Target> {
+        let address = self.setup.addresses.stored(&self.catalog(), self.me())?;
+        if self.catalog().era() == 0 || address == self.setup.listening.to_string() {
+            return None;
+        }
+        Some(Target { node: self.me(), addresses: vec![address] })
     }
 
     /// Those whose address has not gone to a member.
@@ -251,12 +287,86 @@ impl Control {
         former.filter(|it| !taken.contains(&address(it))).copied().collect()
     }
 
-    async fn tell_lineage(&self, nodes: Vec<NodeId>, lineage: Option<Lineage>) {
+    async fn tell_lineage(&self, targets: Vec<Target>, lineage: Option<Lineage>) {
         if lineage.is_some() {
             let request = self.comparison_with(lineage);
-            self.ask_all::<Option<u64>>(nodes, request).await;
+            self.ask_at::<Option<u64>, _>(targets, request, |_, _| {}).await;
         }
     }
+}
+
+/// Asks for objections before the node listens, if it must. Returns why it has to pause instead of starting.
+///
+/// It blocks until an objection decides, or until each node has answered or timed out.
+pub(crate) fn ask_before_start(
+    catalog: &Catalog,
+    identity: &Identity,
+    addresses: &Addresses,
+    tls: Option<&Tls>,
+) -> io::Result<Option<String>> {
+    let me = identity.node;
+    if !catalog.asks_before_start(me) {
+        return Ok(None);
+    }
+    let request = Local::Refuses(Box::new(catalog.any_lineage()));
+    let ask_all = async {
+        let mut asking = JoinSet::new();
+        for node in catalog.possible_objectors() {
+            let address = if node == me {
+                addresses.stored(catalog, me)
+            } else {
+                addresses.of(catalog, node)
+            };
+            let answer = ask(
+                (identity.cluster, catalog.topology().identity),
+                tls.cloned(),
+                node,
+                Vec::from_iter(address),
+                request.clone(),
+                Option::<Objection>::decode,
+                Links::default(),
+            );
+            asking.spawn(async move { (node, answer.await) });
+        }
+        let mut objections = BTreeMap::new();
+        while let Some(Ok((node, answer))) = asking.join_next().await {
+            let answer = answer.map(|(_, reply)| reply.take());
+            objections.extend(objection_in(answer).map(|it| (node, it)));
+            if let Some(objection) = catalog.decisive_objection(me, &objections) {
+                return Some(reason_for(objection));
+            }
+        }
+        None
+    };
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let reason = runtime.block_on(ask_all);
+        // A lookup of a lost node's name may still block.
+        runtime.shutdown_background();
+        Ok(reason)
+    };
+    // The caller's thread may belong to another runtime.
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, run)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// With TLS, the nodes take no request from a node that they have removed, so their denial is the answer.
+fn objection_in(answer: io::Result<Option<Objection>>) -> Option<Objection> {
+    match answer {
+        Ok(objection) => objection,
+        Err(error) if is_removal(&error) => Some(Objection::RemovedCaller),
+        Err(_) => None,
+    }
+}
+
+fn reason_for(objection: Objection) -> String {
+    format!("{objection}. {OUTSIDER_ADVICE}")
+}
+
+pub(super) fn source_of(address: Option<IpAddr>) -> String {
+    address.map_or("another node".into(), |it| it.to_string())
 }
 
 /// Whether another node has denied a request because its cluster has removed this node.

@@ -60,6 +60,7 @@ use tokio::time::Instant;
 pub use self::clean::Compaction;
 pub use self::clocks::NodeClocks;
 use self::leadership::Leaderships;
+pub(crate) use self::lineage::ask_before_start;
 use crate::client::progress::Links;
 use crate::client::{Client, loopback};
 use crate::clock;
@@ -306,6 +307,10 @@ impl Control {
                 }
                 ShardEvent::Refused(peer) => {
                     self.on_refused(peer);
+                    continue;
+                }
+                ShardEvent::RemovedCaller(name, address) => {
+                    self.on_removed_caller(&name, address);
                     continue;
                 }
                 ShardEvent::SetAside => {

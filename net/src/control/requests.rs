@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
+use super::lineage::source_of;
 use super::survey::PARALLEL_COUNT_MAX;
 use super::writes::Author;
 use super::{Control, TIMEOUT};
@@ -271,11 +272,16 @@ impl Control {
                 }
                 return Ok(encode(&*self.catalog()));
             }
-            Local::Compare { revision, address, lineage } => {
+            Local::Compare { revision, address, lineage, sender } => {
+                if let Some(sender) = sender
+                    && self.catalog().has_removed(sender.id, revision)
+                {
+                    self.on_removed_caller(&sender.name, caller.address);
+                }
                 let is_outsider = lineage.as_ref().is_some_and(|it| self.is_known_outsider(it));
                 if let Some(lineage) = lineage {
                     let control = Rc::clone(self);
-                    let source = caller.address.map_or("another node".into(), |it| it.to_string());
+                    let source = source_of(caller.address);
                     spawn_local(async move { control.on_lineage(*lineage, source).await });
                 }
                 if !is_outsider {
@@ -295,10 +301,9 @@ impl Control {
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::Lineage => return Ok(encode(&self.own_lineage())),
             Local::Refuses(lineage) => {
-                let source = caller.address.map_or("another node".into(), |it| it.to_string());
-                self.on_lineage((*lineage).clone(), source).await;
-                return Ok(encode(&(self.is_following.get() && self.is_known_outsider(&lineage))));
+                return Ok(encode(&self.objection_to(&lineage, source_of(caller.address)).await));
             }
+            Local::Outsiders => return Ok(encode(&self.outsider_warnings())),
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {
@@ -345,6 +350,7 @@ impl Control {
         let dates = log.and_then(|it| self.shared.clocks.dates(&it.voters));
         overview.time = dates.map(|it| it.latest / 1000);
         overview.earliest_time = dates.map(|it| it.earliest / 1000);
+        overview.warnings = self.known_warnings();
         let mut health = self.known_health();
         // Only a node in the majority can tell that the fault is the other's.
         let is_down = |it: &_| overview.problem.is_none() && !vitals.contains_key(it);

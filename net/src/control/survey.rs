@@ -30,13 +30,23 @@ const SHORT_WAIT: Duration = Duration::from_millis(300);
 /// A store may take 30 s to answer the node that is asked.
 const STORE_TIMEOUT: Duration = Duration::from_secs(35);
 
+/// Before a node objects, it reads the catalog and calls another node.
+const OBJECTION_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
+
 /// For each node, the address that worked and its answer.
 type Answers<T> = BTreeMap<NodeId, io::Result<(String, T)>>;
 
 type Obstacles = BTreeMap<NodeId, Vec<Obstacle>>;
 
+/// A node to ask, and where.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) node: NodeId,
+    pub(super) addresses: Vec<String>,
+}
+
 /// Tries all addresses at once. Only an answer from the expected node counts.
-async fn ask(
+pub(super) async fn ask(
     (cluster, identity): (ClusterId, u64),
     tls: Option<Tls>,
     node: NodeId,
@@ -48,6 +58,7 @@ async fn ask(
     let (progress, began) = (links.progress.part(), Instant::now());
     let limit = match request {
         Local::FindObject(..) | Local::FindMarker(..) | Local::ProbeArchive(..) => STORE_TIMEOUT,
+        Local::Refuses(_) => OBJECTION_TIMEOUT,
         _ => TIMEOUT,
     };
     // A lineage can stop a node, and a former member's place may have gone to a founder of another cluster.
@@ -124,13 +135,27 @@ impl Control {
         &self,
         nodes: Vec<NodeId>,
         request: Local,
+        on_answer: F,
+    ) -> impl Future<Output = ()> + use<T, F>
+    where
+        T: Reply,
+        F: FnMut(NodeId, io::Result<(String, T)>),
+    {
+        self.ask_at(self.locate(nodes), request, on_answer)
+    }
+
+    /// The same at given addresses.
+    pub(super) fn ask_at<T, F>(
+        &self,
+        targets: Vec<Target>,
+        request: Local,
         mut on_answer: F,
     ) -> impl Future<Output = ()> + use<T, F>
     where
         T: Reply,
         F: FnMut(NodeId, io::Result<(String, T)>),
     {
-        let mut unsent = self.questions(nodes, &request, T::decode).into_iter();
+        let mut unsent = self.questions(targets, &request, T::decode).into_iter();
         async move {
             let mut asking: JoinSet<_> = unsent.by_ref().take(PARALLEL_COUNT_MAX).collect();
             while let Some(Ok((node, answer))) = asking.join_next().await {
@@ -182,19 +207,23 @@ impl Control {
         addresses
     }
 
+    pub(super) fn locate(&self, nodes: Vec<NodeId>) -> Vec<Target> {
+        let gossiped = self.gossiped_addresses();
+        let locate = |node| Target { node, addresses: self.addresses_of(node, &gossiped) };
+        nodes.into_iter().map(locate).collect()
+    }
+
     /// For each node, a future that asks it.
     fn questions(
         &self,
-        nodes: Vec<NodeId>,
+        targets: Vec<Target>,
         request: &Local,
         decode: Decoder,
     ) -> Vec<impl Future<Output = (NodeId, io::Result<(String, AnyReply)>)> + use<>> {
-        let gossiped = self.gossiped_addresses();
         let is_member = |node: &NodeId| self.catalog().topology().nodes.contains_key(node);
         lock(&self.links.dial_times).retain(|node, _| is_member(node));
         let mut unsent = Vec::new();
-        for node in nodes {
-            let addresses = self.addresses_of(node, &gossiped);
+        for Target { node, addresses } in targets {
             let answer = ask(
                 self.cluster(),
                 self.setup.security.dialling().cloned(),

@@ -84,6 +84,8 @@ pub(crate) enum ShardEvent {
     Excluded(String),
     /// This peer has refused a link.
     Refused(NodeId),
+    /// The shard has denied the certificate of the removed node with this name.
+    RemovedCaller(String, Option<IpAddr>),
     /// See [`Request::SetAside`].
     SetAside,
     /// The console requests the recent elections of these nodes.
@@ -189,7 +191,7 @@ impl ControlLink {
     }
 
     /// Sending fails only when the node is stopping.
-    fn send(&self, event: ShardEvent) {
+    pub(super) fn send(&self, event: ShardEvent) {
         let _ = self.events.send(event);
     }
 

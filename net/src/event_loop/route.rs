@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ringwood_core::catalog::access::Need;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
@@ -14,7 +15,7 @@ use ringwood_core::router::guard::{Credential, Guard, Verdict};
 use ringwood_core::shard::{Effect, Effects, Event, Input, Shard};
 
 use super::control::Greeting;
-use super::{ControlLink, certificates};
+use super::{ControlLink, ShardEvent, certificates};
 use crate::gossip::board::Board;
 use crate::security::audit::{Actor, Kind};
 use crate::security::{Principal, Security};
@@ -73,6 +74,12 @@ impl Routes<'_> {
                     &actor(&connection.remote.credential, connection.address),
                     cause,
                 );
+                if let Credential::Accepted(node @ Principal::Node(name)) =
+                    &connection.remote.credential
+                    && !security.policy().allows(node, Need::Status)
+                {
+                    control.send(ShardEvent::RemovedCaller(name.clone(), connection.address));
+                }
             }
             match verdict {
                 Verdict::Allow => {}

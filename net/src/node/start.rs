@@ -14,8 +14,8 @@ use super::check::Checked;
 use super::entrances::Entrances;
 use super::{Node, NodeBuilder, backend, cores_for, memory};
 use crate::config;
-use crate::config::{Founding, Identity, catalog_file};
-use crate::control::{ControlThread, Setup};
+use crate::config::{ConfigError, Founding, Identity, catalog_file};
+use crate::control::{ControlThread, Setup, ask_before_start};
 use crate::disk::Directory;
 use crate::failure::StartError;
 use crate::gossip::board::Board;
@@ -66,6 +66,21 @@ impl NodeBuilder {
             catalog_file::write(&self.dir, &catalog)?;
             config::raise_format(&self.dir, topology.level)?;
         }
+        let has_tls = self.tls.is_some();
+        let (notices, notices_received) = Notices::new();
+        let security = Security::new(
+            self.tls,
+            self.tls_mode,
+            catalog.policy().clone(),
+            key.as_ref(),
+            notices.clone(),
+        );
+        let refusal = ask_before_start(&catalog, &identity, &addresses, security.dialling());
+        if let Some(reason) = refusal.map_err(StartError::Thread)? {
+            // Without the marker, the next start asks again.
+            let _ = catalog_file::exclude(&self.dir, &reason);
+            return Err(ConfigError::unusable(&self.dir, reason).into());
+        }
         let listener = match self.listener {
             Some(listener) => listener,
             None => listen(self.listen, &identity)?,
@@ -76,21 +91,13 @@ impl NodeBuilder {
         let (io_backend, probe) = backend::choose(self.io_backend, &self.ring)?;
         let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
-        let (notices, notices_received) = Notices::new();
         restored.into_iter().chain(warnings).for_each(|text| notices.report(text));
         if let Some(cause) = probe.fallback_cause() {
             notices.report(format!("using epoll, because {cause}"));
         }
 
-        let tls_listener = self.tls.is_some().then(|| listener.clone());
-        let listener = self.tls.is_none().then_some(listener);
-        let security = Security::new(
-            self.tls,
-            self.tls_mode,
-            catalog.policy().clone(),
-            key.as_ref(),
-            notices.clone(),
-        );
+        let tls_listener = has_tls.then(|| listener.clone());
+        let listener = (!has_tls).then_some(listener);
         let board = Board::new(ClusterTag::of(identity.cluster));
         let has_joined = founding.identity.logs.is_empty();
         let plan = launch::Plan {

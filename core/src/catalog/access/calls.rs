@@ -135,6 +135,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Healing
             | Local::Lineage
             | Local::Refuses(_)
+            | Local::Outsiders
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,

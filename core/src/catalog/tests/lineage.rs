@@ -156,3 +156,100 @@ fn a_copy_is_remembered_beyond_its_alarm_and_hides_no_real_recovery() {
     assert!(outsiders.recall(&copy).is_some());
     assert_eq!(outsiders.recall(&serving(&recovered(own, 3, &[], Some(4)))), None);
 }
+
+/// What a member with a quorum answers, if these nodes have its history.
+fn objection(
+    outsiders: &mut Outsiders,
+    own: &Catalog,
+    peer: &Catalog,
+    running: &[u64],
+) -> Option<Objection> {
+    let lineage = peer.any_lineage();
+    let original = own.possible_original(&lineage).filter(|it| running.contains(&it.0));
+    outsiders.object(Nanos(0), own, &lineage, &original.into_iter().collect(), "host".into())
+}
+
+#[test]
+fn a_cluster_objects_to_copies_and_removed_authors_even_before_they_start() {
+    let mut cluster = Cluster::new(3, 1);
+    let old = cluster.state().clone();
+    cluster.change(register(4, 4, 4, "")).unwrap();
+    cluster.finish(replace(3, 4));
+    let own = cluster.state();
+    for start in [None, Some(3)] {
+        let answer = |peer, running| objection(&mut Outsiders::default(), own, peer, running);
+        let of_member = recovered(own, 2, &[], start);
+        let of_retired = recovered(&old, 3, &[], start);
+        assert_eq!(answer(&of_member, &[1, 2, 4]), Some(Objection::Copy));
+        assert_eq!(answer(&of_retired, &[1, 4]), Some(Objection::RemovedAuthor));
+        // The author has left, so this may be a real recovery.
+        assert_eq!(answer(&of_member, &[1, 4]), None);
+    }
+    let continued = recovered(own, 2, &[1], Some(3));
+    assert_eq!(objection(&mut Outsiders::default(), &continued, &continued, &[1, 2]), None);
+}
+
+#[test]
+fn a_refused_rehearsal_that_has_not_started_hides_no_real_recovery() {
+    let cluster = Cluster::new(3, 1);
+    let own = cluster.state();
+    let planned = recovered(own, 3, &[], None);
+    let mut outsiders = Outsiders::default();
+    assert_eq!(objection(&mut outsiders, own, &planned, &[3]), Some(Objection::Copy));
+    assert_eq!(objection(&mut outsiders, own, &planned, &[]), None);
+    assert!(outsiders.warnings(Nanos::from_millis(599_000))[0].contains("a copy of n3"));
+    assert!(outsiders.warnings(Nanos::from_millis(600_000)).is_empty());
+
+    let started = recovered(own, 3, &[], Some(3));
+    assert_eq!(objection(&mut outsiders, own, &started, &[3]), Some(Objection::Copy));
+    assert_eq!(objection(&mut outsiders, own, &started, &[]), Some(Objection::Copy));
+}
+
+#[test]
+fn a_recovered_node_pauses_for_one_quorum_or_for_the_denials_of_most_nodes() {
+    use Objection::{Copy, RemovedCaller};
+    let cluster = Cluster::new(5, 1);
+    let decide = |state: &Catalog, me, answers: &[(u64, Objection)]| {
+        let answers = answers.iter().map(|(node, it)| (NodeId(*node), *it)).collect();
+        state.decisive_objection(NodeId(me), &answers)
+    };
+    let own = recovered(cluster.state(), 5, &[4], None);
+    let denials = [1, 2, 3].map(|node| (node, RemovedCaller));
+    assert_eq!(decide(&own, 5, &[]), None);
+    assert_eq!(decide(&own, 5, &[(1, RemovedCaller), (2, Copy)]), Some(Copy));
+    assert_eq!(decide(&own, 5, &denials[..2]), None);
+    assert_eq!(decide(&own, 5, &denials), Some(RemovedCaller));
+    // Neither a node without a recovery nor one that knows of its removal is an outsider.
+    assert_eq!(decide(cluster.state(), 5, &denials), None);
+    assert_eq!(decide(&own, 9, &denials), None);
+
+    assert!(own.asks_before_start(NodeId(5)));
+    assert!(!own.asks_before_start(NodeId(4)));
+    assert!(!Cluster::new(1, 1).state().asks_before_start(NodeId(1)));
+}
+
+#[test]
+fn a_removed_caller_is_named_while_it_calls_but_one_that_has_just_joined_is_not() {
+    let mut cluster = Cluster::new(3, 1);
+    let old = cluster.state().clone();
+    cluster.change(register(4, 4, 4, "")).unwrap();
+    assert!(!old.has_removed(NodeId(4), cluster.state().topology.revision));
+    cluster.finish(replace(3, 4));
+    let own = cluster.state();
+    assert!(own.has_removed(NodeId(3), old.topology.revision));
+    assert!(own.has_removed(NodeId(3), own.topology.revision));
+    assert!(!own.has_removed(NodeId(2), old.topology.revision));
+
+    let mut outsiders = Outsiders::default();
+    for name in ["n3", "not a\nname"] {
+        outsiders.record_removed(Nanos(0), name, "host".into());
+    }
+    let expected = ["n3 is no longer a member, but calls from host; stop it"];
+    assert_eq!(outsiders.warnings(Nanos(1)), expected);
+    assert!(outsiders.alarms(Nanos(1)).is_empty());
+    assert!(outsiders.warnings(Nanos::from_millis(5_000)).is_empty());
+    for number in 0..100 {
+        outsiders.record_removed(Nanos(0), &format!("n{number}"), "host".into());
+    }
+    assert_eq!(outsiders.warnings(Nanos(1)).len(), 16);
+}

@@ -1,8 +1,10 @@
 //! Copies and retired machines beside a cluster that serves.
 
+use std::process::Stdio;
+
 use ringwood_testing::http::scrape;
 use ringwood_testing::{Fleet, Served, command, eventually, succeed, unused_address};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::security::secure_fleet;
 
@@ -16,21 +18,36 @@ fn recover_copy(fleet: &Fleet, args: &str) {
     fleet.run(&format!("recover copy {args} --yes"));
 }
 
-/// Starts the copy at a spare address, which no command uses as an endpoint.
-fn serve_copy(fleet: &mut Fleet, args: &str) -> Served {
+/// The options that give a copy of n3 a spare address, which no command uses as an endpoint.
+fn elsewhere() -> String {
     let address = unused_address();
-    fleet.serve("copy", &format!("--listen {address} --voters n3={address} {args}"));
+    format!("--listen {address} --voters n3={address}")
+}
+
+fn serve_copy(fleet: &mut Fleet) -> Served {
+    fleet.serve("copy", &elsewhere());
     fleet.running.remove("copy").unwrap()
 }
 
-/// Waits until the two nodes that the outsider calls refuse it, and checks that it has changed no node.
+/// Starts a node that must pause before it listens, and so before any client can follow it.
+fn refuse_start(fleet: &Fleet, name: &str, args: &str, cause: &str) {
+    let mut serve = fleet.command(&format!("serve {name} --spin never {args}"));
+    let (mut node, stdout) = Served::spawn(serve.stderr(Stdio::null()));
+    let first_line = std::io::BufRead::lines(stdout).next();
+    assert!(first_line.is_none(), "{name} has started: {first_line:?}");
+    assert_eq!(node.await_exit(), Some(5));
+    for text in [cause, "ringwood resume"] {
+        fleet.fails(5, &format!("serve {name} {args}"), text);
+    }
+}
+
+fn await_warning(fleet: &Fleet, text: &str) {
+    eventually(text, || fleet.json("status")["warnings"].to_string().contains(text));
+}
+
+/// Waits until `status` names the outsider, and checks that it has changed no node.
 fn await_refusal(fleet: &Fleet, cause: &str) {
-    fleet.await_status(cause, |status| {
-        let refusing = status.nodes.iter().filter(|node| {
-            node.alarms.iter().any(|it| it.starts_with("an outsider") && it.contains(cause))
-        });
-        refusing.filter(|node| node.name == "n1" || node.name == "n2").count() == 2
-    });
+    await_warning(fleet, cause);
     fleet.feed("append a", "after\n");
     assert_eq!(fleet.run("read a"), "before\nafter\n");
     fleet.run("log create later --replicas 1");
@@ -40,26 +57,61 @@ fn await_refusal(fleet: &Fleet, cause: &str) {
 }
 
 #[test]
-fn a_recovered_copy_of_a_running_member_stops_nobody() {
+fn a_recovered_copy_of_a_running_member_does_not_start() {
     let mut fleet = Fleet::start(3, "--logs a --shards 1");
     fleet.feed("append a", "before\n");
     fleet.await_health();
     fleet.running.clear();
     recover_copy(&fleet, "");
+    ["n1", "n2", "n3"].iter().for_each(|name| fleet.serve(name, ""));
+    fleet.await_health();
+    fleet.run("log create first");
+    fleet.fails(5, "recover copy --keep n1,n2 --yes", "n3 is running with another directory");
+
+    refuse_start(&fleet, "copy", &elsewhere(), "a copy of a member");
+    await_refusal(&fleet, "a copy of n3");
+
+    // If the cluster is lost after all, the copy can take its place.
+    fleet.running.clear();
+    fleet.run("resume copy");
+    fleet.addresses.insert("copy".into(), fleet.addresses["n3"].clone());
+    fleet.serve("copy", "");
+    fleet.await_records("a", "before\n");
+}
+
+#[test]
+fn a_rehearsal_that_gets_contact_pauses_and_cannot_stop_the_restarted_cluster() {
+    let mut fleet = Fleet::start(3, "--logs a --shards 1");
+    fleet.feed("append a", "before\n");
+    fleet.await_health();
+    fleet.running.clear();
+    recover_copy(&fleet, "");
+    let address = unused_address();
+    let args = format!("--listen {address} --voters n3={address}");
+    fleet.addresses.insert("copy".into(), address);
+    fleet.serve("copy", &args);
+    fleet.feed("append a", "rehearsed\n");
+    fleet.signal("copy", Signal::STOP);
+    let mut copy = fleet.running.remove("copy").unwrap();
     let http = unused_address();
     fleet.serve("n1", &format!("--http {http}"));
     fleet.serve("n2", "");
     fleet.serve("n3", "");
     fleet.await_health();
-    fleet.fails(5, "recover copy --keep n1,n2 --yes", "n3 is running with another directory");
 
-    let _copy = serve_copy(&mut fleet, "");
+    fleet.running.insert("copy".into(), copy);
+    fleet.signal("copy", Signal::CONT);
+    copy = fleet.running.remove("copy").unwrap();
+    eventually("n1 counts the outsider", || scrape(&http)["refused_outsiders"] == 1.0);
+    assert_eq!(copy.await_exit(), Some(5));
+    assert_eq!(fleet.json("inspect copy")["logs"][0]["end_offset"], "2");
     await_refusal(&fleet, "a copy of n3");
-    assert_eq!(scrape(&http)["refused_outsiders"], 1.0);
 
-    // The others remember what they have seen. The copy calls them once a second.
-    fleet.kill("n3");
-    std::thread::sleep(std::time::Duration::from_millis(1500));
+    // These two have forgotten the refusal, and could not tell without n3.
+    fleet.running.clear();
+    fleet.serve("n1", "");
+    fleet.serve("n2", "");
+    refuse_start(&fleet, "copy", &args, "a copy of a member");
     fleet.feed("append a", "without n3\n");
 }
 
@@ -71,7 +123,8 @@ fn a_recovered_copy_with_a_certificate_takes_over_nobody() {
     recover_copy(&fleet, "--keep n1,n2");
     fleet.serve("n3", "--tls-cert certs/n3.crt");
     fleet.await_health();
-    let _copy = serve_copy(&mut fleet, "--tls-cert certs/n3.crt");
+    let args = format!("{} --tls-cert certs/n3.crt", elsewhere());
+    refuse_start(&fleet, "copy", &args, "a copy of a member");
     await_refusal(&fleet, "a copy of n3");
 }
 
@@ -83,7 +136,7 @@ fn a_snapshot_of_a_running_member_stops_nobody() {
     fleet.signal("n3", Signal::STOP);
     copy_n3(&fleet);
     fleet.signal("n3", Signal::CONT);
-    let _copy = serve_copy(&mut fleet, "");
+    let _copy = serve_copy(&mut fleet);
     // The peers cannot tell which of the two is the original, but they accept only one.
     fleet.await_alarm("this node refuses n3");
     fleet.feed("append a", "after\n");
@@ -91,42 +144,81 @@ fn a_snapshot_of_a_running_member_stops_nobody() {
 }
 
 #[test]
-fn a_replaced_machine_that_is_recovered_stops_nobody() {
+fn a_replaced_machine_that_is_recovered_does_not_start() {
     let mut fleet = Fleet::start(3, "--logs a --shards 1");
     fleet.feed("append a", "before\n");
     fleet.await_health();
-    let endpoints = fleet.endpoints();
     fleet.kill("n3");
     fleet.run("recover n3 --keep n1,n2 --yes");
     fleet.join("n4", "");
     fleet.change("member replace n3 n4");
-    fleet.serve("n3", "");
-    let mut retired = fleet.running.remove("n3").unwrap();
+    refuse_start(&fleet, "n3", "", "a node that it has removed");
     await_refusal(&fleet, "n3, which the cluster has removed");
+}
 
-    // A client that still lists the retired machine stays with the cluster.
-    let read = || fleet.output(&format!("read a --endpoints {}", endpoints.join(","))).stdout;
-    eventually("the outsider serves no client", || read() == b"before\nafter\n");
-    fleet.await_alarm("n3, which the cluster has removed");
-    kill_process(Pid::from_child(&retired.0), Signal::TERM).unwrap();
-    assert!(retired.0.wait().unwrap().success());
+/// Removes the stopped node n3 from a cluster of four.
+fn remove_n3(fleet: &Fleet) {
+    fleet.change("log alter a --replicas 3");
+    fleet.change("member remove n3");
 }
 
 #[test]
-fn a_replaced_machine_with_a_certificate_stops_serving_clients() {
+fn a_removed_machine_with_a_certificate_that_is_recovered_does_not_start() {
     let mut fleet = secure_fleet(4, "--logs a --shards 1", "");
     fleet.feed("append a", "before\n");
     fleet.await_health();
-    let endpoints = fleet.endpoints().join(",");
     fleet.kill("n3");
     fleet.run("recover n3 --keep n1,n2,n4 --yes");
-    fleet.change("log alter a --replicas 3");
-    fleet.change("member remove n3");
-    fleet.feed("append a", "after\n");
-    fleet.serve("n3", "--tls-cert certs/n3.crt");
-    let _retired = fleet.running.remove("n3");
-    let read = || fleet.output(&format!("read a --endpoints {endpoints}")).stdout;
-    eventually("the outsider serves no client", || read() == b"before\nafter\n");
+    remove_n3(&fleet);
+    refuse_start(&fleet, "n3", "--tls-cert certs/n3.crt", "has removed this node");
+    await_refusal(&fleet, "n3 is no longer a member");
+}
+
+#[test]
+fn status_names_a_removed_machine_that_boots_with_its_old_disk() {
+    let args = "--logs a --shards 1";
+    for is_secure in [false, true] {
+        let mut fleet = if is_secure { secure_fleet(4, args, "") } else { Fleet::start(4, args) };
+        fleet.feed("append a", "before\n");
+        fleet.await_health();
+        fleet.kill("n3");
+        remove_n3(&fleet);
+        assert!(!fleet.run("status").contains("no longer a member"));
+        fleet.serve("n3", if is_secure { "--tls-cert certs/n3.crt" } else { "" });
+        let _retired = fleet.running.remove("n3");
+        await_refusal(&fleet, "n3 is no longer a member");
+        fleet.await_health();
+    }
+}
+
+#[test]
+fn of_two_recovered_copies_of_one_node_the_later_pauses() {
+    for is_copy_first in [false, true] {
+        let mut fleet = Fleet::start(3, "--logs a --shards 1");
+        fleet.await_health();
+        fleet.running.clear();
+        recover_copy(&fleet, "");
+        fleet.run("recover n3 --yes");
+        // Only the copy knows where the other is.
+        let spare = unused_address();
+        let mut twins = [
+            ("n3", fleet.addresses["n3"].clone(), String::new()),
+            ("copy", spare.clone(), format!("--listen {spare} --voters n3={spare}")),
+        ];
+        if is_copy_first {
+            twins.reverse();
+        }
+        let [(first, address, first_args), (second, _, second_args)] = twins;
+        fleet.addresses.insert("copy".into(), spare);
+        fleet.serve(first, &first_args);
+        fleet.feed(&format!("append a --endpoints {address}"), "one\n");
+        // Recoveries are dated in seconds.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        fleet.serve(second, &second_args);
+        assert_eq!(fleet.running.remove(second).unwrap().await_exit(), Some(5));
+        fleet.fails(5, &format!("serve {second}"), "the other recovery continues");
+        fleet.feed("append a", "two\n");
+    }
 }
 
 #[test]
@@ -140,7 +232,7 @@ fn nodes_that_cannot_tell_pause_until_they_are_resumed() {
     recover_copy(&fleet, "");
     fleet.serve("n1", "");
     fleet.serve("n2", "");
-    let copy = serve_copy(&mut fleet, "");
+    let copy = serve_copy(&mut fleet);
     for name in ["n1", "n2"] {
         assert_eq!(fleet.running.remove(name).unwrap().await_exit(), Some(5));
     }

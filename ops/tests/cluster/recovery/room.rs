@@ -51,6 +51,10 @@ fn survivors_with_nearly_full_disks_set_their_state_aside_elsewhere_or_go_withou
     eventually("n2 says that it lacks room", || {
         fs::read_to_string(&log).unwrap().contains("no room to set this node's state aside")
     });
+    eventually("status says so too", || {
+        let warnings = fleet.json("status")["warnings"].to_string();
+        warnings.contains("n2 cannot apply") && warnings.contains("no room to set")
+    });
     fleet.kill("n2");
     fleet.serve("n2", "--no-set-aside");
     eventually("n2 follows", || {

@@ -68,6 +68,7 @@ impl Capacity {
             ..Self::default()
         };
         if let Some(overview) = overview {
+            capacity.warnings.extend_from_slice(&overview.warnings);
             capacity.warnings.extend_from_slice(&overview.healing);
             capacity.add_disks(overview);
             capacity.add_logs(overview);
