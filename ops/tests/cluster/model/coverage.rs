@@ -45,6 +45,9 @@ pub(super) enum Count {
     Recreations,
     Reassignments,
     Replacements,
+    Rehearsals,
+    /// Starts of a machine that was recovered and replaced.
+    LateBoots,
     Upgrades,
     ArchiveReplacements,
     /// Parts of the model's logs that a flood has put in shared files.
@@ -83,6 +86,7 @@ impl Counts {
             (Count::Disasters, mix.disaster),
             (Count::Recreations, mix.recreations),
             (Count::Replacements, mix.member_changes),
+            (Count::Rehearsals, mix.outsiders),
             (Count::Upgrades, mix.upgrade.is_some()),
             // The disks that can be filled are too small for a flood.
             (Count::Spans, mix.sharing && !mix.full_disks),

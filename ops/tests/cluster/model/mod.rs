@@ -69,6 +69,8 @@ struct Mix {
     disaster: bool,
     recreations: bool,
     member_changes: bool,
+    /// A copy of a member is recovered and started, as is a machine that was replaced while it was down.
+    outsiders: bool,
     /// The nodes start with this release.
     upgrade: Option<&'static str>,
     /// Some records span several blocks.
@@ -136,6 +138,9 @@ impl Mix {
             disaster: odds(50) && backups,
             recreations: odds(50),
             member_changes: odds(30),
+            outsiders: seed % 2 == 0
+                && bug.is_none()
+                && cluster::binary() == ringwood_testing::current(),
             upgrade: odds(25).then_some(UPGRADED_RELEASES[seed as usize % UPGRADED_RELEASES.len()]),
             kills: odds(70),
             pauses: odds(50),

@@ -3,6 +3,7 @@
 mod archive;
 mod backups;
 mod flood;
+mod outsiders;
 
 use std::path::PathBuf;
 use std::sync::PoisonError;
@@ -203,6 +204,7 @@ impl<'a> Operator<'a> {
             Count::Backups | Count::Drills => self.start_backup(),
             Count::Recreations => self.recreate_topic(),
             Count::Replacements => self.replace_node(),
+            Count::Rehearsals => self.rehearse_recovery(),
             Count::Spans => self.share_files(),
             fault => self.cause(fault),
         }
@@ -507,6 +509,10 @@ impl<'a> Operator<'a> {
         } else if heals {
             fleet.running.remove(&name).unwrap().end();
         }
+        let boots_late = is_dead && self.world.mix.outsiders;
+        if boots_late {
+            outsiders::recover_copy(fleet, &name);
+        }
         if heals {
             fleet.await_overview("its replicas are rebuilt", |it| {
                 let mut old = it.members.iter().filter(|it| it.name == name);
@@ -519,6 +525,11 @@ impl<'a> Operator<'a> {
         fleet.running.remove(&name);
         *lock(&self.world.endpoints) = fleet.endpoints();
         self.world.count(Count::Replacements);
+        if boots_late {
+            self.world.note(format_args!("boot the recovered {name} at its old address"));
+            outsiders::refuse_copy(fleet, "", "a node that it has removed");
+            self.world.count(Count::LateBoots);
+        }
     }
 
     /// Without faults and writers, everything that must disappear does, and nothing else.
