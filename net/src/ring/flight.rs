@@ -30,14 +30,22 @@ impl OperationId {
     }
 }
 
+/// Whether a send continues from a copy of its buffers. It is cancelled for that, and the cancellation may take effect
+/// even after the copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SendCopy {
+    Unwanted,
+    Wanted,
+    Made,
+}
+
 /// An operation that the kernel may be working on.
 pub(super) struct Flight {
     pub(super) token: Token,
     pub(super) operation: Operation,
     /// Cancellation was requested, so the operation must not be resubmitted.
     pub(super) cancelled: bool,
-    /// A send was cancelled only to be continued from a copy.
-    pub(super) copies: bool,
+    pub(super) copy: SendCopy,
     /// The caller has its last completion, but the kernel still owes a notification.
     pub(super) is_delivered: bool,
     /// How often a file's read or write was repeated after EAGAIN.
@@ -64,7 +72,7 @@ impl Flights {
             token,
             operation,
             cancelled: false,
-            copies: false,
+            copy: SendCopy::Unwanted,
             is_delivered: false,
             retry_count: 0,
         });

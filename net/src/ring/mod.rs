@@ -63,7 +63,7 @@ pub use waker::Waker;
 
 use backend::{Engine, RawCompletion};
 use buffer::Pool;
-use flight::Flights;
+use flight::{Flights, SendCopy};
 use op::{Operation, ReceiveMode, Step};
 use polled::{KernelThread, Polled};
 use regions::Regions;
@@ -434,7 +434,8 @@ impl Ring {
             flight.retry_count += 1;
             raw.result = -libc::EINTR;
         }
-        if flight.copies && raw.result == -libc::ECANCELED && !flight.cancelled {
+        if flight.copy != SendCopy::Unwanted && raw.result == -libc::ECANCELED && !flight.cancelled
+        {
             raw.result = -libc::EINTR;
         }
         let size = u32::try_from(raw.result).unwrap_or(0);
@@ -461,10 +462,12 @@ impl Ring {
             Step::More(result) => Some(Completion { token, more: true, result }),
             Step::Wait => None,
             Step::Again => {
-                if let Some(flight) = self.flights.find(id).filter(|it| it.copies)
+                if let Some(flight) = self.flights.find(id)
+                    && flight.copy == SendCopy::Wanted
                     && let Operation::Send { data, .. } = &mut flight.operation
                 {
                     data.copy_rest();
+                    flight.copy = SendCopy::Made;
                 }
                 self.push(id);
                 None

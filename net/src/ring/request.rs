@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::buffer::{Pool, ReadMemory};
 use super::flight::OperationId;
+use super::flight::SendCopy;
 use super::handle::{File, Socket};
 use super::op::{Cancelled, Operation, Read, ReceiveMode, Write, WriteMode};
 use super::vectored::{self, Vectored};
@@ -162,8 +163,9 @@ impl Ring {
         if let Some(flight) = self.flights.find(id)
             // The kernel reads the buffers of a zero-copy send until its notification.
             && matches!(flight.operation, Operation::Send { zero_copy: None, .. })
-            && !std::mem::replace(&mut flight.copies, true)
+            && flight.copy == SendCopy::Unwanted
         {
+            flight.copy = SendCopy::Wanted;
             let what = Cancelled::One(id.user_data());
             self.launch(Token::default(), Operation::Cancel { what });
         }

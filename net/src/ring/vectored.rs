@@ -113,6 +113,12 @@ impl Vectored {
         assert!(self.done <= self.size, "the kernel reported more bytes than were submitted");
     }
 
+    /// The bytes in its buffers, whether or not they are transferred.
+    #[cfg(test)]
+    pub(super) fn buffer_size(&self) -> usize {
+        self.buffers.iter().map(Bytes::len).sum()
+    }
+
     /// Replaces the buffers by a copy of what is not transferred yet.
     pub(super) fn copy_rest(&mut self) {
         let rest = Bytes::from(self.buffers[self.next..].concat()).slice(self.skip..);

@@ -246,3 +246,29 @@ fn a_stalled_send_releases_its_buffers_and_continues_from_a_copy() {
     }
     assert!(received == sent);
 }
+
+/// Epoll completes a send in parts.
+#[test]
+fn a_stalled_send_is_copied_only_once() {
+    let mut ring = Ring::with_backend(&RingOptions::default(), IoBackend::Epoll).unwrap();
+    let (near, far) = pair();
+    let sent = Bytes::from(vec![7; 32 << 20]);
+    let send = ring.send(Token(1), &near, [sent.clone()]);
+    turn_until(&mut ring, |_| far.has_unread());
+    ring.copy_unsent(send);
+    turn_until(&mut ring, |_| sent.is_unique());
+    let buffer_size = |ring: &mut Ring| match &ring.flights.find(send).unwrap().operation {
+        Operation::Send { data, .. } => data.buffer_size(),
+        _ => unreachable!("the operation is a send"),
+    };
+    let copied_size = buffer_size(&mut ring);
+    let mut received_size = 0;
+    while received_size < 16 << 20 {
+        ring.receive_once(Token(2), &far);
+        match next(&mut ring).result.unwrap() {
+            Outcome::Received(lease) => received_size += lease.len(),
+            outcome => panic!("the send cannot have ended: {outcome:?}"),
+        }
+    }
+    assert_eq!(buffer_size(&mut ring), copied_size);
+}
