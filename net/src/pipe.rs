@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use ringwood_core::id::Nanos;
 use tokio::io::unix::AsyncFd;
 
 use crate::ring::{Bell, Ring, Socket, Waker};
+use crate::threading::lock;
 
 /// A sender waits while its queue holds this many bytes, as it would for a socket's buffer.
 const QUEUE_SIZE_MAX: usize = 2 << 20;
@@ -83,6 +84,9 @@ impl Queue {
 struct Pipe {
     requests: Queue,
     replies: Queue,
+    /// Replies were waiting when the shard last looked, and the client has taken none since. Whoever takes slices from
+    /// `replies` holds this lock. The shard never waits for it.
+    is_stalled: Mutex<bool>,
     client: Arc<Bell>,
     /// The shard that has answered the hello, and how long it polls after load.
     shard: OnceLock<(Waker, Nanos)>,
@@ -102,6 +106,7 @@ pub(crate) fn open() -> io::Result<(ClientEnd, ShardEnd)> {
     let pipe = Arc::new(Pipe {
         requests: Queue::default(),
         replies: Queue::default(),
+        is_stalled: Mutex::new(false),
         client: Arc::new(bell),
         shard: OnceLock::new(),
     });
@@ -146,6 +151,23 @@ impl ShardEnd {
         slices.for_each(|slice| self.0.replies.push(slice));
         waker.ring_bell(&self.0.client);
     }
+
+    /// Replaces the queued slices by copies, if the client has taken none since the last call.
+    pub(crate) fn copy_stalled_replies(&self, ring: &Ring) {
+        let Ok(mut is_stalled) = self.0.is_stalled.try_lock() else {
+            return;
+        };
+        let slices = &self.0.replies.slices;
+        if *is_stalled {
+            for _ in 0..slices.len() {
+                let slice = slices.pop().expect("the lock keeps the client from taking a slice");
+                slices.push(if slice.is_unique() { slice } else { Bytes::copy_from_slice(&slice) });
+            }
+            // The client may have seen an empty queue meanwhile.
+            ring.waker().ring_bell(&self.0.client);
+        }
+        *is_stalled = !slices.is_empty();
+    }
 }
 
 impl Drop for ShardEnd {
@@ -182,8 +204,12 @@ impl ClientEnd {
     }
 
     pub(crate) fn receive(&mut self) -> Option<Bytes> {
-        let next = || self.pipe.replies.pop(|| self.pipe.wake_shard());
-        self.unread.take().or_else(next)
+        if self.unread.is_some() {
+            return self.unread.take();
+        }
+        let mut is_stalled = lock(&self.pipe.is_stalled);
+        *is_stalled = false;
+        self.pipe.replies.pop(|| self.pipe.wake_shard())
     }
 
     /// Makes this the next slice that is received, unless it is empty.
@@ -253,6 +279,23 @@ mod tests {
     /// Sizes that fill a queue now and then. The length identifies the slice.
     fn slice(all: &Bytes, number: usize) -> Bytes {
         all.slice(..1 + number * 7919 % all.len())
+    }
+
+    #[tokio::test]
+    async fn only_the_replies_of_a_stalled_client_are_copied() {
+        let ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).unwrap();
+        let (mut client, shard) = open().unwrap();
+        let slab = Bytes::from(Vec::from_iter(0..5));
+        shard.send((0..5).map(|at| slab.slice(at..=at)), &ring);
+        for at in 0..2 {
+            shard.copy_stalled_replies(&ring);
+            assert_eq!(client.receive().unwrap().as_ptr(), slab[at..].as_ptr());
+        }
+        shard.copy_stalled_replies(&ring);
+        assert!(!slab.is_unique());
+        shard.copy_stalled_replies(&ring);
+        assert!(slab.is_unique());
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| client.receive())).concat(), [2, 3, 4]);
     }
 
     /// Sends back what it receives, one slice at a time, until the client leaves. It sleeps without a timeout

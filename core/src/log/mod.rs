@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | [`block`] | encoding of a Raft entry |
 //! | [`journal`] | the write-ahead log. A *flush* is a write batch on disk; names in the code call the batch in memory a `run` |
-//! | `cache` | the memory of write batches and disk reads, and the committed blocks in it |
+//! | `cache` | committed blocks that were copied from the journal's window or read from the disk, and their memory |
 //! | [`recovery`] | reading the journal after a restart or corruption |
 //! | [`segment`] | per-log files of committed blocks |
 //! | `state` | per-log state derived from blocks: [`tail`], [`trims`], [`producers`] |

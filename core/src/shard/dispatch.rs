@@ -61,6 +61,10 @@ impl Shard {
         std::mem::swap(&mut self.cx.effects, effects);
         let result = handler(self);
         self.route_events();
+        // One turn can write more than the leaving slabs hold, so the copy cannot wait for the turn's end.
+        if self.reader.copier.is_due(&self.replicas.journal.window) {
+            self.reader().copy_leaving_blocks();
+        }
         self.replicas.groups.defer_waking(false);
         std::mem::swap(&mut self.cx.effects, effects);
         result

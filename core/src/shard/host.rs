@@ -31,8 +31,8 @@ pub enum Event<'a> {
     SpansRead(&'a [Bytes], &'a [SpanPart]),
     /// A joint read has ended, and this fetch's read was left to it.
     LoadSkipped(LoadId),
-    /// Answers [`Request::AllocateSlab`].
-    Slab(Slab),
+    /// Answers [`Request::AllocateSlab`]. `None` means that the allocator has refused.
+    Slab(Option<Slab>),
     /// The bytes of further fetch replies that fit in a connection's queue or, without a connection, in the node's
     /// memory. A shard that is never told limits only each turn's replies.
     ReplyRoom(Option<ConnectionId>, usize),
@@ -50,7 +50,7 @@ pub enum Event<'a> {
     SlowFrame,
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
-    /// A new limit for the cache beyond its window. It starts at `Shape::read_cache_size_min`.
+    /// A new limit for the cache. It starts at `Shape::read_cache_size_min`.
     ReadCacheSize(usize),
     /// The file system cannot link journal files, so all segments are copied from now on.
     CannotShare,
@@ -174,7 +174,10 @@ impl Shard {
                 self.replication.balancer.force(self.cx.now);
                 self.cx.deadline = self.cx.now;
             }
-            Event::ReadCacheSize(size) => self.replicas.journal.cache.set_limit(size),
+            Event::ReadCacheSize(size) => {
+                self.replicas.journal.cache.set_limit(size);
+                self.reader.is_cache_due = true;
+            }
             Event::Slab(slab) => self.replicas.journal.cache.add_slab(slab),
             Event::ReplyRoom(Some(it), _) if self.gate(it) != Some(Gate::Lane(Lane::Client)) => {}
             Event::ReplyRoom(connection, room) => {
@@ -184,12 +187,7 @@ impl Shard {
                 }
             }
             Event::LoadSkipped(load) => self.reader().on_load_skipped(load),
-            Event::SpansRead(reads, parts) => {
-                self.cx.counters.read_disk_requests += reads.len() as u64;
-                self.cx.counters.read_disk_bytes +=
-                    reads.iter().map(|it| it.len() as u64).sum::<u64>();
-                parts.iter().for_each(|it| self.reader().on_span_read(it));
-            }
+            Event::SpansRead(reads, parts) => self.reader().on_joint_round(reads, parts),
             Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
             Event::ShareDeclined(write) => _ = self.storage().end_round(write, false),
             Event::CannotShare => self.storage.set_sharing(None, 0),

@@ -117,6 +117,7 @@ impl Shard {
     pub(crate) fn assert_bounded(&self) {
         let replica_count = self.rafts().map(|raft| raft.voters().len()).sum();
         self.replicas.assert_invariants();
+        self.replicas.journal.cache.assert_invariants();
         self.peers.assert_invariants();
         self.reader.assert_invariants(replica_count);
         self.storage.assert_invariants();

@@ -86,7 +86,7 @@ impl Shard {
             self.replicas().nominate(slot);
         }
         self.cx.shape = self.cx.shape.for_logs(self.replicas.groups.len());
-        self.replicas.journal.cache.raise_window(self.cx.shape.arena_count);
+        self.replicas.journal.window.raise_count(self.cx.shape.arena_count);
         self.storage.resize(&self.cx.shape);
     }
 

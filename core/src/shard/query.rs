@@ -7,6 +7,7 @@ use super::{Shard, storage};
 use crate::archive::Tier;
 use crate::frame::v2::ClusterState;
 use crate::id::{GroupId, Nanos, NodeId};
+use crate::log::arena::Region;
 use crate::topology::{ReplicaEnd, ReplicaSummary};
 
 #[derive(Clone, Copy, Debug)]
@@ -25,11 +26,24 @@ impl<'a> Query<'a> {
         self.0.replicas.groups.find(group).is_some()
     }
 
-    /// The cache beyond its window.
+    /// The cache's memory.
     pub fn cache_usage(self) -> ReadCacheUsage {
-        let [bytes, free_bytes, held_bytes, limit_bytes, evicted_bytes] =
-            self.0.replicas.journal.cache.usage();
-        ReadCacheUsage { bytes, free_bytes, held_bytes, limit_bytes, evicted_bytes }
+        let journal = &self.0.replicas.journal;
+        let sizes = journal.cache.sizes();
+        ReadCacheUsage {
+            bytes: sizes.used as u64,
+            free_bytes: sizes.free as u64,
+            held_bytes: (sizes.pinned + journal.window.pinned_size()) as u64,
+            limit_bytes: sizes.limit as u64,
+            evicted_bytes: sizes.evicted as u64,
+            refused_allocations: journal.cache.refused_count(),
+        }
+    }
+
+    /// The [allocation](super::Slab::allocation) around one of the regions of [`Shard::memory`], if it is a slab.
+    pub fn allocation_of(self, region: Region) -> Option<Region> {
+        let mut all = self.0.replicas.journal.window.allocations().iter();
+        all.find(|it| (it.address..it.address + it.size).contains(&region.address)).copied()
     }
 
     /// If a read is for a fetch, and so belongs in the cache: the cache's room for such reads.

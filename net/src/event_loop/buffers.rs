@@ -15,10 +15,15 @@ use crate::threading::Worker;
 
 const PENDING_COUNT_MAX: usize = 16;
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(200);
+/// A reply that has been unsent for this long is copied, so that it pins no slab of any shard.
+const STALL: Nanos = Nanos::from_millis(100);
 
 pub(super) enum Task {
     /// For a write buffer that the shard has allocated itself. Until it is registered, writes from it are ordinary ones.
-    Populate(Region),
+    Populate {
+        region: Region,
+        allocation: Region,
+    },
     Allocate(usize),
     Free(Slab),
     Check,
@@ -26,7 +31,7 @@ pub(super) enum Task {
 
 enum Done {
     Populated(Region),
-    Allocated(Slab),
+    Allocated(Option<Slab>),
     Freed,
     Checked(Option<isize>),
 }
@@ -36,20 +41,20 @@ pub(crate) struct Buffers {
     pub(super) tasks: VecDeque<Task>,
     /// The write buffers that the worker has got.
     regions: Vec<Region>,
-    pub(super) slabs: memory::Slabs,
     /// The size of the whole node's cache, and the node's shards.
     cache_size: usize,
     shard_count: usize,
     /// `None` during a check.
     check_at: Option<Nanos>,
+    /// When to look for stalled replies again.
     copy_at: Nanos,
 }
 
 impl Buffers {
     pub(crate) fn start(waker: Waker, cache_size: usize) -> std::io::Result<Self> {
         let work = |task| match task {
-            Task::Populate(region) => {
-                ring::populate(region);
+            Task::Populate { region, allocation } => {
+                ring::populate(region, allocation);
                 Done::Populated(region)
             }
             Task::Allocate(size) => Done::Allocated(ring::allocate_slab(size)),
@@ -63,7 +68,6 @@ impl Buffers {
             worker: Worker::start("buffers", PENDING_COUNT_MAX, waker, work)?,
             tasks: VecDeque::new(),
             regions: Vec::new(),
-            slabs: memory::Slabs::default(),
             cache_size: memory::slab_count_max()
                 .map_or(cache_size, |it| cache_size.min(it * ARENA_SIZE)),
             shard_count: 1,
@@ -72,12 +76,20 @@ impl Buffers {
         })
     }
 
-    /// The limit of a shard's cache that has `size` bytes.
-    fn cache_limit(&self, size: u64, headroom: Option<isize>) -> usize {
-        let part = |it: isize| it / self.shard_count.cast_signed();
-        let limit =
-            headroom.map_or(usize::MAX, |it| (size as usize).saturating_add_signed(part(it)));
-        limit.min(self.cache_size / self.shard_count).max(Shape::STANDARD.read_cache_size_min())
+    /// The limit of this shard's cache, which has `size` bytes.
+    fn cache_limit(&self, size: usize, headroom: Option<isize>) -> usize {
+        let allowed = headroom.map_or(usize::MAX, |it| allowed_size(size, it, self.shard_count));
+        allowed.min(self.cache_size / self.shard_count).max(Shape::STANDARD.read_cache_size_min())
+    }
+}
+
+/// The size that the process's headroom allows a cache of `size` bytes. The shards share room to grow. But each one
+/// covers a whole shortage, because the others may have nothing to return.
+fn allowed_size(size: usize, headroom: isize, shard_count: usize) -> usize {
+    if headroom < 0 {
+        size.saturating_sub(headroom.unsigned_abs())
+    } else {
+        size + headroom.unsigned_abs() / shard_count
     }
 }
 
@@ -90,13 +102,16 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn advance_buffers(&mut self, now: Nanos) {
+    /// The memory that the cache can return to the kernel. Pinned slabs are not part of it.
+    fn cache_size(&self) -> usize {
         let usage = self.shard.query().cache_usage();
-        let size = usage.bytes + usage.free_bytes;
+        (usage.bytes + usage.free_bytes) as usize
+    }
+
+    pub(super) fn advance_buffers(&mut self, now: Nanos) {
         while let Some(done) = self.buffers.worker.take() {
             match done {
                 Done::Populated(region) => {
-                    self.buffers.slabs.add(region);
                     if let Some(why) = self.ring.register_one(region) {
                         let text = format!(
                             "io_uring: RegisteredBuffers is not used for all writes: {why}"
@@ -104,36 +119,48 @@ impl EventLoop {
                         self.notices.report(text);
                     }
                 }
-                Done::Allocated(slab) => {
-                    self.buffers.slabs.add(slab.region());
-                    self.tell(now, Event::Slab(slab));
-                }
+                Done::Allocated(slab) => self.tell(now, Event::Slab(slab)),
                 Done::Freed => {}
                 Done::Checked(headroom) => {
                     self.buffers.check_at = Some(now.after(CHECK_INTERVAL));
-                    self.tell(now, Event::ReadCacheSize(self.buffers.cache_limit(size, headroom)));
+                    let limit = self.buffers.cache_limit(self.cache_size(), headroom);
+                    self.tell(now, Event::ReadCacheSize(limit));
                 }
             }
         }
-        let Buffers { worker, tasks, regions, check_at, .. } = &mut self.buffers;
+        let regions = &mut self.buffers.regions;
         if self.shard.memory().count() > regions.len()
             && let Some(region) = self.shard.memory().find(|it| !regions.contains(it))
         {
             regions.push(region);
-            tasks.push_front(Task::Populate(region));
+            let allocation = self.shard.query().allocation_of(region).unwrap_or(region);
+            self.buffers.tasks.push_front(Task::Populate { region, allocation });
         }
-        if (size > 0 || !tasks.is_empty()) && check_at.take_if(|at| *at <= now).is_some() {
-            tasks.push_back(Task::Check);
+        if self.buffers.check_at.is_some_and(|at| at <= now)
+            && (!self.buffers.tasks.is_empty() || self.cache_size() > 0)
+        {
+            self.buffers.check_at = None;
+            self.buffers.tasks.push_back(Task::Check);
         }
+        let Buffers { worker, tasks, .. } = &mut self.buffers;
         while let Some(task) = tasks.pop_front_if(|_| worker.pending_count() < PENDING_COUNT_MAX) {
             worker.submit(task);
         }
-        if usage.held_bytes > 0 {
-            memory::want_back(now);
+        if self.buffers.copy_at <= now {
+            self.buffers.copy_at = now.after(STALL);
+            self.connections.copy_stalled_replies(now, STALL, &mut self.ring);
         }
-        if self.buffers.copy_at <= now && memory::is_wanted_back() {
-            self.buffers.copy_at = now.after(Nanos(memory::STALL.0 / 2));
-            self.connections.copy_stalled_replies(now, &mut self.ring);
-        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_share_headroom_but_each_covers_a_shortage() {
+        assert_eq!(allowed_size(1000, 160, 16), 1010);
+        assert_eq!(allowed_size(1000, -160, 16), 840);
+        assert_eq!(allowed_size(100, -160, 16), 0);
     }
 }

@@ -293,10 +293,7 @@ impl EventLoop {
             Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
             Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
             Request::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
-            Request::FreeSlab(slab) => {
-                self.buffers.slabs.remove(slab.region());
-                self.buffers.tasks.push_back(Task::Free(slab));
-            }
+            Request::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
             Request::CheckFiles(check) => {
                 let node = (link.shard == ShardId(0)).then_some(lost_node_files as _);
                 self.files.checker.submit((*check, node));

@@ -52,7 +52,7 @@ impl Settings {
     pub(super) fn warning(&self) -> Option<String> {
         let parts = self.read_cache.unwrap_or(0).saturating_add(self.clients.unwrap_or(0));
         let (asked, limit) = (self.total.unwrap_or(parts) / MIB, self.available? / MIB);
-        (asked > limit).then(|| format!("the memory settings allow {asked}MiB, but the cgroup or machine has only {limit}MiB, so the kernel may kill the node; fix: lower or remove --memory, --read-cache and --client-memory"))
+        (asked > limit).then(|| format!("the memory settings allow {asked}MiB, but the machine, the cgroup or the process's limits allow only {limit}MiB, so the kernel may kill the node; fix: lower or remove --memory, --read-cache and --client-memory"))
     }
 
     /// As `divide`, but a total that has become too small for the shards gives each use its least.
@@ -139,7 +139,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Makes the cgroup's or machine's memory the default, and counts a listener with these bounds.
+    /// Makes the memory that the kernel allows the default, and counts a listener with these bounds.
     #[doc(hidden)]
     #[must_use]
     pub fn own_process(mut self, listener: (usize, usize)) -> Self {

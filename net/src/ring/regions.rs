@@ -41,26 +41,39 @@ unsafe fn advise(region: Region, advice: i32) {
     unsafe { libc::madvise(std::ptr::without_provenance_mut(start), size, advice) };
 }
 
-/// Allocates a region's pages, which takes milliseconds. Registering it afterwards is quick.
-pub(crate) fn populate(region: Region) {
-    for advice in [libc::MADV_HUGEPAGE, libc::MADV_POPULATE_WRITE] {
-        // SAFETY: neither advice discards a page.
-        unsafe { advise(region, advice) };
+/// Asks for huge pages in a region, and for none in the rest of its allocation. Where huge pages are the default, the
+/// kernel would otherwise fill that padding, because the allocator writes its header there.
+fn prefer_huge_pages(region: Region, allocation: Region) {
+    if allocation != region {
+        let page = rustix::param::page_size();
+        let start = allocation.address / page * page;
+        let end = (allocation.address + allocation.size).next_multiple_of(page);
+        // SAFETY: the advice discards no page.
+        unsafe { advise(Region { address: start, size: end - start }, libc::MADV_NOHUGEPAGE) };
     }
+    // SAFETY: the advice discards no page.
+    unsafe { advise(region, libc::MADV_HUGEPAGE) };
 }
 
-/// A slab whose pages are allocated, as huge ones if the kernel has any.
-pub(crate) fn allocate_slab(size: usize) -> Slab {
-    let mut slab = Slab::new(size);
-    // SAFETY: it discards no page.
-    unsafe { advise(slab.region(), libc::MADV_HUGEPAGE) };
+/// Allocates a region's pages, which takes milliseconds. Registering it afterwards is quick.
+pub(crate) fn populate(region: Region, allocation: Region) {
+    prefer_huge_pages(region, allocation);
+    // SAFETY: the advice discards no page.
+    unsafe { advise(region, libc::MADV_POPULATE_WRITE) };
+}
+
+/// A slab whose pages are allocated, as huge ones if the kernel has any. Returns `None` if the allocator refuses.
+pub(crate) fn allocate_slab(size: usize) -> Option<Slab> {
+    let mut slab = Slab::for_huge_pages(size)?;
+    prefer_huge_pages(slab.region(), slab.allocation());
     slab.populate();
-    slab
+    Some(slab)
 }
 
 /// Returns a slab's pages to the kernel. The allocator might keep them.
-pub(crate) fn free_slab(slab: Slab) {
-    // SAFETY: a slab that leaves the cache has no slices, and is dropped here.
+pub(crate) fn free_slab(mut slab: Slab) {
+    assert!(slab.reclaim(), "a slab that leaves the cache has no slices");
+    // SAFETY: no slice refers to the pages, and the slab is dropped here.
     unsafe { advise(slab.region(), libc::MADV_DONTNEED_LOCKED) };
 }
 
@@ -103,5 +116,29 @@ impl Ring {
             }
             Err(error) => Some(engine.disable(Lever::RegisteredBuffers, &error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringwood_core::limits::ARENA_SIZE;
+
+    use super::*;
+
+    const HUGE_PAGE_SIZE: usize = 2 << 20;
+
+    /// `MADV_COLLAPSE` does at once what the kernel does over time where huge pages are the default.
+    #[test]
+    fn no_huge_page_fills_the_padding_of_a_slab() {
+        let slabs = Vec::from_iter((0..8).map(|_| allocate_slab(ARENA_SIZE).unwrap()));
+        let mut filled_count = 0;
+        for slab in &slabs {
+            let padding = std::ptr::without_provenance_mut(slab.region().address - HUGE_PAGE_SIZE);
+            // SAFETY: the advice keeps the contents of all pages.
+            if unsafe { libc::madvise(padding, HUGE_PAGE_SIZE, libc::MADV_COLLAPSE) } == 0 {
+                filled_count += 1;
+            }
+        }
+        assert_eq!(filled_count, 0);
     }
 }

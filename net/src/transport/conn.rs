@@ -19,7 +19,6 @@ use ringwood_core::shard::{Effect, Effects, Outgoing};
 
 use super::stream::Outbox;
 use super::timeouts::{Overdue, Phase, Timeouts};
-use crate::memory;
 use crate::pipe::Carrier;
 use crate::ring::{Lease, OperationId, Ring, Token};
 use crate::security::Session;
@@ -327,12 +326,18 @@ impl Connections {
         connection.is_closing()
     }
 
-    /// Makes the replies of stalled clients independent of the cache.
-    pub(crate) fn copy_stalled_replies(&mut self, now: Nanos, ring: &mut Ring) {
-        let all = self.list.values_mut();
-        for it in all.filter(|it| it.outbox.is_sending_since(now, memory::STALL)) {
-            it.outbox.copy_queued();
-            it.send.take().inspect(|send| ring.copy_unsent(*send));
+    /// Replaces the replies that have waited for `stall` by copies, which pin no slab. Call it at intervals of `stall`.
+    pub(crate) fn copy_stalled_replies(&mut self, now: Nanos, stall: Nanos, ring: &mut Ring) {
+        for connection in self.list.values_mut() {
+            if let Some(pipe) = connection.carrier.pipe() {
+                pipe.copy_stalled_replies(ring);
+            }
+            if connection.outbox.is_sending_since(now, stall) {
+                connection.outbox.copy_queued();
+                if let Some(send) = connection.send.take() {
+                    ring.copy_unsent(send);
+                }
+            }
         }
     }
 

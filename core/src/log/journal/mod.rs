@@ -23,6 +23,7 @@ mod space;
 pub(super) mod summary;
 mod tombstone;
 pub(super) mod votes;
+mod window;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -55,6 +56,7 @@ use crate::log::recovery::recovered::{EncodedCheckpoint, GroupState};
 use crate::log::{Doubt, Entry, HardState, Place};
 pub use space::Pressure;
 pub(crate) use tombstone::Tombstone;
+pub(crate) use window::Window;
 
 /// Hard states guaranteed to fit after [`Journal::open_lsn`]. A Raft step writes one, rarely two.
 const VOTE_ROOM: usize = 8;
@@ -105,6 +107,7 @@ pub struct Journal {
     ring: Ring,
     node_tag: u32,
     life: u64,
+    pub(crate) window: Window,
     pub(crate) cache: Cache,
     groups: BTreeMap<GroupId, GroupState>,
     /// Total size of the groups' checkpoints.
@@ -162,7 +165,8 @@ impl Journal {
             ring,
             node_tag: recovered.node_tag,
             life: recovered.life + 1,
-            cache: Cache::new(slab_size, window_count),
+            window: Window::new(slab_size, window_count),
+            cache: Cache::new(slab_size),
             checkpoints_size: checkpoints.map(|checkpoint| checkpoint.item.len()).sum(),
             groups: recovered.groups,
             open: None,
@@ -240,13 +244,13 @@ impl Journal {
     pub fn room(&self) -> usize {
         let Some(run) = &self.open else { return 0 };
         let end = run.limit.saturating_sub(votes_size(self.votes.len() + VOTE_ROOM));
-        end.saturating_sub(self.cache.written() + VOTE_ROOM * HARD_STATE_SIZE)
+        end.saturating_sub(self.window.written() + VOTE_ROOM * HARD_STATE_SIZE)
     }
 
     /// The size of the open batch; 0 while it has no item.
     pub(crate) fn open_size(&self) -> usize {
         let open = self.open.as_ref().filter(|run| run.item_count > 0);
-        open.map_or(0, |_| self.cache.written())
+        open.map_or(0, |_| self.window.written())
     }
 
     // ---- blocks
@@ -273,7 +277,7 @@ impl Journal {
         if !self.has_room(class) && !self.takes_priority(start.group) {
             return None;
         }
-        let builder = BlockBuilder::begin(self.cache.current(), start);
+        let builder = BlockBuilder::begin(self.window.current(), start);
         let offset = builder.at() as u32;
         self.block = Some(builder);
         self.open.as_ref().map(|run| Place { lsn: run.lsn, offset })
@@ -295,8 +299,8 @@ impl Journal {
         let Some(block) = &self.block else {
             return false;
         };
-        let size = self.cache.written() - block.at() + append_size(payload_size);
-        block.fits(self.cache.written(), payload_size)
+        let size = self.window.written() - block.at() + append_size(payload_size);
+        block.fits(self.window.written(), payload_size)
             && size <= block_size_max(self.ring.run_size)
             && self.fits(append_size(payload_size), VOTE_ROOM)
     }
@@ -326,14 +330,14 @@ impl Journal {
     ) -> Result<(), BlockError> {
         assert!(self.append_fits(header.payload_size as usize), "the caller checked the limit");
         let block = self.block.as_mut().expect("a block that fits is open");
-        block.push(self.cache.current(), header, payload)
+        block.push(self.window.current(), header, payload)
     }
 
     /// Finishes the open block. If every append was rejected, removes it and returns `None`.
     pub fn finish_block(&mut self) -> Option<Entry> {
         let builder = self.block.take().expect("a block is open");
         let at = builder.at();
-        let header = builder.finish(self.cache.current())?;
+        let header = builder.finish(self.window.current())?;
         Some(self.count_block(&header, at, BlockOrigin::First))
     }
 
@@ -357,7 +361,7 @@ impl Journal {
         block: &ScatteredBlock<'_>,
     ) -> Option<Result<(Entry, Block<'_>), BlockError>> {
         self.make_copy_room(&block.header)?;
-        let run = self.cache.current();
+        let run = self.window.current();
         let at = run.len();
         block.bytes.chunks().for_each(|chunk| run.extend_from_slice(chunk));
         if let Err(error) = Block::check(&run[at..]) {
@@ -365,7 +369,7 @@ impl Journal {
             return Some(Err(error));
         }
         let entry = self.count_block(&block.header, at, BlockOrigin::First);
-        let copy = Block::checked(block.header, &self.cache.current()[at..]);
+        let copy = Block::checked(block.header, &self.window.current()[at..]);
         Some(Ok((entry, copy)))
     }
 
@@ -396,7 +400,7 @@ impl Journal {
     }
 
     fn put_block(&mut self, block: &Block<'_>, origin: BlockOrigin) -> Entry {
-        let run = self.cache.current();
+        let run = self.window.current();
         let at = run.len();
         run.extend_from_slice(block.bytes());
         self.count_block(block.header(), at, origin)
@@ -411,7 +415,7 @@ impl Journal {
         run.blocks = Some(origin);
         let is_copy = origin == BlockOrigin::Copy;
         self.summary.note_block(header.group, header.index, header.sum, is_copy);
-        run.items_sum.update(&self.cache.current()[at..at + BLOCK_HEADER_SIZE]);
+        run.items_sum.update(&self.window.current()[at..at + BLOCK_HEADER_SIZE]);
         run.item_count += 1;
         Entry {
             term: header.term,
@@ -496,14 +500,14 @@ impl Journal {
 
     fn put_vote(&mut self, group: GroupId, voter: &VoterState) {
         let item = write_hard_state(group, voter);
-        let offset = self.cache.written() as u32;
+        let offset = self.window.written() as u32;
         self.put_item(&item);
         self.votes.push(VoteCopy { offset, item });
         self.summary.has_votes = true;
     }
 
     fn put_item(&mut self, item: &[u8]) -> Lsn {
-        self.cache.current().extend_from_slice(item);
+        self.window.current().extend_from_slice(item);
         let run = self.open.as_mut().expect("items are put into an open run");
         run.items_sum.update(item);
         run.item_count += 1;
@@ -557,29 +561,29 @@ impl Journal {
 
     // ---- reading back
 
-    /// A sealed batch, if cached.
+    /// A sealed batch, if it is in the window.
     #[must_use]
     pub fn run(&self, lsn: Lsn) -> Option<Bytes> {
-        self.cache.run(lsn).cloned()
+        self.window.run(lsn).cloned()
     }
 
-    /// Number of cached batches.
+    /// Number of batches in the window.
     #[must_use]
     pub fn run_count(&self) -> usize {
-        self.cache.run_count()
+        self.window.run_count()
     }
 
-    /// A block's bytes, if its write batch is cached.
+    /// A block's bytes, if its write batch is in the window.
     #[must_use]
     pub fn block(&self, entry: &Entry) -> Option<Bytes> {
         let start = entry.place.offset as usize;
-        Some(self.cache.run(entry.place.lsn)?.slice(start..start + entry.size as usize))
+        Some(self.window.run(entry.place.lsn)?.slice(start..start + entry.size as usize))
     }
 
     /// The arenas allocated so far.
     #[must_use]
     pub fn memory(&self) -> &[Region] {
-        self.cache.regions()
+        self.window.regions()
     }
 
     /// The journal's geometry.

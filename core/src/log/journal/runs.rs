@@ -15,7 +15,7 @@ impl Journal {
     /// Whether an item of `size` bytes, and `votes` more hard states, fit into the open batch.
     pub(super) fn fits(&self, size: usize, votes: usize) -> bool {
         let Some(run) = &self.open else { return false };
-        let items = self.cache.written() + size + votes * HARD_STATE_SIZE;
+        let items = self.window.written() + size + votes * HARD_STATE_SIZE;
         round_up(items, SECTOR_SIZE) + votes_size(self.votes.len() + votes) <= run.limit
     }
 
@@ -46,7 +46,7 @@ impl Journal {
         assert!(self.votes.is_empty(), "votes belong to a run");
         let left = usize::try_from(self.ring.left_in_file(lsn)).unwrap_or(usize::MAX);
         let limit = left.min(self.ring.run_size);
-        if !self.cache.make_room(limit, self.in_flight.durable()) {
+        if !self.window.make_room(limit, self.in_flight.durable(), &mut self.cache) {
             return false;
         }
         let last = self.head.0.checked_sub(1).map(|last| self.ring.file_of(Lsn(last)));
@@ -55,7 +55,7 @@ impl Journal {
             // Recovery must be able to start at any file.
             self.rewrite_from = Some(GroupId(0));
         }
-        let buffer = self.cache.current();
+        let buffer = self.window.current();
         buffer.put_bytes(0, FLUSH_HEADER_SIZE);
         self.last.write(buffer);
         let mut items_sum = Sum::new();
@@ -94,7 +94,7 @@ impl Journal {
     pub(super) fn seal_run(&mut self) {
         let run = self.open.take().expect("a run is open");
         let files_kept = self.reuse.claim(run.lsn);
-        let buffer = self.cache.current();
+        let buffer = self.window.current();
         let items_size = buffer.len() - FLUSH_HEADER_SIZE;
         pad(buffer, SECTOR_SIZE);
         let size = buffer.len() + votes_size(self.votes.len());
@@ -122,7 +122,7 @@ impl Journal {
         write_votes(buffer, &header, &self.votes);
         self.votes.clear();
         std::mem::swap(&mut self.last, &mut self.summary);
-        let bytes = self.cache.seal(run.lsn);
+        let bytes = self.window.seal(run.lsn);
         assert_eq!(bytes.len(), size, "the run's size matches its header");
         self.opening_sealed = true;
         self.head = header.end();

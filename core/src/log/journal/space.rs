@@ -62,7 +62,7 @@ impl Journal {
 
     /// The end of what has been added.
     pub(super) fn position(&self) -> u64 {
-        let end = |run: &OpenRun| run.lsn.0 + self.cache.written() as u64;
+        let end = |run: &OpenRun| run.lsn.0 + self.window.written() as u64;
         self.open.as_ref().map_or(self.head.0, end)
     }
 

@@ -31,6 +31,8 @@ pub struct Counters {
     pub read_disk_requests: u64,
     /// Bytes copied in memory for readers.
     pub read_copied_bytes: u64,
+    /// Bytes copied from the journal's window into the cache.
+    pub read_cache_written_bytes: u64,
     /// Fetches that have waited in line.
     pub read_waits: u64,
     /// Those among them that waited so long that their clients had to ask again.
@@ -54,12 +56,14 @@ pub struct ReadCacheUsage {
     pub bytes: u64,
     /// Allocated, and ready for use.
     pub free_bytes: u64,
-    /// Evicted, but still held by replies.
+    /// Evicted from the cache or the window, but still pinned by replies.
     pub held_bytes: u64,
     /// The most that it may use.
     pub limit_bytes: u64,
     /// Freed to make room, since the start.
     pub evicted_bytes: u64,
+    /// The slabs that the allocator has refused, since the start.
+    pub refused_allocations: u64,
 }
 
 /// A cumulative histogram of durations, with fixed buckets.

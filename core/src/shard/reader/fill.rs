@@ -40,7 +40,7 @@ pub(super) struct Fills {
     /// By log and first wanted offset.
     pub(super) all: BTreeMap<(Slot, Offset), Fill>,
     pub(super) waiting_count: usize,
-    /// When a fill has last ended, or the first fetch began to wait.
+    /// When the disk last completed a read for a fill, or the first fetch began to wait.
     pub(super) advanced_at: Nanos,
     /// Each log's last search that met damage in a segment: its start, its goal and its time. Readers go on with other
     /// replicas, but ask this one first each time, and a lost shared file leaves megabytes to search.
@@ -80,7 +80,7 @@ impl Reader<'_> {
         blocks
     }
 
-    /// Takes a reply's blocks from the cache. `read` has those of the fill that it has waited for, which a small
+    /// Takes a reply's blocks from memory. `read` has those of the fill that it has waited for, which a small
     /// cache may lack.
     fn collect(
         &mut self,
@@ -104,16 +104,25 @@ impl Reader<'_> {
         (reply.size > 0).then_some(reply.slices)
     }
 
+    /// Adds blocks from the cache to a reply, and then the newer ones from the window.
     pub(crate) fn extend(&mut self, slot: Slot, reply: &mut Reply) {
-        self.index_written(slot);
-        let log = self.replicas.groups[slot].id();
-        self.replicas.journal.cache.extend(log, reply);
+        let journal = &mut self.replicas.journal;
+        let group = self.replicas.groups.without_waking(slot);
+        if !group.raft().is_leader() {
+            group.follower_read_at = Some(self.cx.now);
+        }
+        group.update_window_index(journal);
+        journal.cache.extend(group.id(), reply);
+        group.window_index.extend(reply, &journal.window);
     }
 
+    /// Whether the window or the cache has the block with this offset.
     pub(crate) fn has_cached(&mut self, slot: Slot, offset: Offset) -> bool {
-        self.index_written(slot);
-        let log = self.replicas.groups[slot].id();
-        self.replicas.journal.cache.end_after(log, offset).is_some()
+        let journal = &self.replicas.journal;
+        let group = self.replicas.groups.without_waking(slot);
+        group.update_window_index(journal);
+        group.window_index.has(offset, &journal.window)
+            || journal.cache.end_after(group.id(), offset).is_some()
     }
 
     fn wait_for_disk(&mut self, slot: Slot, fetch: Fetch) {
@@ -210,7 +219,6 @@ impl Reader<'_> {
             read = found.slices;
         }
         self.reader.fills.waiting_count -= fill.waiting.len();
-        self.reader.fills.advanced_at = self.cx.now;
         let mut others = Vec::new();
         for fetch in fill.waiting {
             let request = fetch.0;

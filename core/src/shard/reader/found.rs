@@ -1,4 +1,4 @@
-//! The blocks that a read returns, and how they are taken from the cache's window or a journal read.
+//! The blocks that a read returns, and how they are taken from the journal's window or a journal read.
 
 use std::ops::Range;
 

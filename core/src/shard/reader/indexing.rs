@@ -1,12 +1,9 @@
-//! Adds blocks to the cache's index: written ones once they are committed, and read ones once they are verified.
+//! Adds the blocks of disk reads to the cache, once they are verified.
 
 use bytes::Bytes;
 
 use super::Reader;
-use super::found::same_run;
 use super::locate::is_within;
-use crate::bugs::{self, Bug};
-use crate::id::Index;
 use crate::log::block::BlockHeader;
 use crate::log::cache::Bounds;
 use crate::log::segment::span::Segment;
@@ -24,52 +21,12 @@ pub struct SpanPart {
     pub(crate) span_end: Option<u64>,
 }
 
-/// A node reads the catalog's stored blocks once, at its start. They would only keep a slab in use.
+/// A node reads the catalog's older blocks once, at its start. They would only keep a slab in use.
 pub(super) fn keeps_reads(group: &Group) -> bool {
     group.id() != CATALOG
 }
 
 impl Reader<'_> {
-    /// Call it once per full turn, which keeps this work out of the short ones.
-    pub(super) fn index_committed(&mut self) {
-        let mut slots = std::mem::take(&mut self.replicas.unindexed);
-        slots.retain(|slot| {
-            let is_unindexed = !self.index_written(*slot);
-            self.replicas.groups[*slot].is_unindexed = is_unindexed;
-            is_unindexed
-        });
-        self.replicas.unindexed = slots;
-    }
-
-    /// Adds a log's committed blocks from the window. Returns false if some are in the open write batch.
-    pub(super) fn index_written(&mut self, slot: Slot) -> bool {
-        let (group, journal) = (&mut self.replicas.groups[slot], &mut self.replicas.journal);
-        let commit = match bugs::is_on(Bug::CacheKeepsTruncated)
-            || bugs::is_on(Bug::CacheServesUncommitted)
-        {
-            true => group.tail().last_index(),
-            false => group.raft().commit(),
-        };
-        let mut first = group.indexed.next().max(group.tail().first_index());
-        while first <= commit
-            && let Some(entry) = group.tail().entry(first)
-            && journal.run_lsn() != Some(entry.place.lsn)
-        {
-            let (last, size) = same_run(group, first, commit, usize::MAX);
-            let run = journal.cache.run(entry.place.lsn);
-            if let Some(run) = run.filter(|_| !entry.place.is_lost()) {
-                let (at, start) = (entry.place.offset as usize, entry.first_offset);
-                let end = group.entry(last).map_or(start, |it| it.next_offset());
-                let (bounds, blocks) =
-                    (Bounds { first, last, start, end }, run.slice(at..at + size));
-                journal.cache.insert(group.id(), bounds, blocks, false);
-            }
-            first = last.next();
-        }
-        group.indexed = Index(first.0 - 1);
-        first > commit
-    }
-
     /// Adds verified, committed blocks. They are copied if the host has not read them into the cache's memory.
     pub(super) fn index_read(&mut self, slot: Slot, blocks: &Bytes, is_unread: bool) {
         let (group, cache) = (&self.replicas.groups[slot], &mut self.replicas.journal.cache);
@@ -85,7 +42,7 @@ impl Reader<'_> {
         }
     }
 
-    pub(crate) fn on_span_read(&mut self, part: &SpanPart) {
+    pub(super) fn on_span_read(&mut self, part: &SpanPart) {
         let ((log, number), last) = (part.segment, &part.last);
         let Some(slot) = self.replicas.groups.find(log) else {
             return;

@@ -81,6 +81,7 @@ impl Reader<'_> {
             (slot, Pending::Fill(from, mut job)) => {
                 self.cx.counters.read_disk_bytes += read.disk_size as u64;
                 self.cx.counters.read_disk_requests += read.request_count as u64;
+                self.reader.fills.advanced_at = self.cx.now;
                 let step = self.take_loaded(slot, &mut job, read);
                 self.resume_fill(slot, from, job, step);
             }

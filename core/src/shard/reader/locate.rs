@@ -1,4 +1,4 @@
-//! Locates blocks: in the cache's window, else in the journal, else in segments.
+//! Locates blocks: in the window, else in the journal, else in segments.
 //!
 //! A `Job` is a state machine that requests one read at a time and validates what comes back.
 

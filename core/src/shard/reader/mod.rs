@@ -1,8 +1,9 @@
-//! Reads blocks from the cache's window, the journal or segments. Only fetches use the rest of the cache, so
+//! Reads blocks from the journal's window, its files or segments. Only fetches use the cache, so
 //! scrub, repair and peers see the disk.
 //!
 //! A read that memory can serve returns its result at once. Any other ends with a [`ReadEvent`].
 
+mod copier;
 mod fill;
 mod found;
 mod indexing;
@@ -32,6 +33,7 @@ use super::{LoadId, Request, Shape};
 use crate::InlineVec;
 use crate::id::{Nanos, Offset};
 use crate::limits::{LOAD_COUNT_MAX, READER_PATIENCE};
+use copier::Copier;
 use fill::Fills;
 use load::Pending;
 use read_ahead::ReadAhead;
@@ -61,6 +63,7 @@ pub(super) struct ReaderState {
     in_flight: BTreeMap<LoadId, (Slot, Pending)>,
     fills: Fills,
     ahead: ReadAhead,
+    pub(super) copier: Copier,
     /// The cache may have to grow or shrink.
     pub(super) is_cache_due: bool,
     pub(super) read_back: read_back::ReadBack,
@@ -135,23 +138,34 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub(super) fn end_turn(&mut self) {
-        self.index_committed();
         self.advance_read_ahead();
         self.reader.is_cache_due = true;
     }
 
-    /// It is made only when the host takes it, because a released host takes none.
+    /// The request is made only when the host takes it, because a released host takes none.
     pub(super) fn cache_request(&mut self) -> Option<Request> {
+        self.replicas.journal.window.reclaim();
         let cache = &mut self.replicas.journal.cache;
-        let order = cache.order_slab().map(Request::AllocateSlab);
+        let order = cache.order_slab(self.cx.now).map(Request::AllocateSlab);
         let request = order.or_else(|| cache.take_surplus(self.cx.now).map(Request::FreeSlab));
         self.reader.is_cache_due = request.is_some();
         request
     }
 
-    /// Drops all of a log's blocks from the cache.
+    /// A joint read has completed a round of requests, which shows that the disk is not hung.
+    pub(super) fn on_joint_round(&mut self, reads: &[Bytes], parts: &[SpanPart]) {
+        self.cx.counters.read_disk_requests += reads.len() as u64;
+        self.cx.counters.read_disk_bytes += reads.iter().map(|it| it.len() as u64).sum::<u64>();
+        self.reader.fills.advanced_at = self.cx.now;
+        for part in parts {
+            self.on_span_read(part);
+        }
+    }
+
+    /// Drops all of a log's blocks from the cache and from the window's index.
     pub(super) fn uncache(&mut self, slot: Slot) {
         self.reader.fills.damaged.remove(&slot);
+        self.replicas.groups.without_waking(slot).window_index = Default::default();
         let log = self.replicas.groups[slot].id();
         self.replicas.journal.cache.drop_before(log, Offset(u64::MAX));
     }

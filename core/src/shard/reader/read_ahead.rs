@@ -58,9 +58,12 @@ impl Reader<'_> {
         }
     }
 
-    /// Whether the block with this offset is in a segment, and not in the cache's window.
+    /// Whether the block with this offset is in a segment, and not in the journal's window.
     pub(super) fn needs_segment(&self, slot: Slot, offset: Offset) -> bool {
         let group = &self.replicas.groups[slot];
+        if group.window_index.has(offset, &self.replicas.journal.window) {
+            return false;
+        }
         let Some(index) = group.tail().index_of_offset(offset) else {
             return offset < group.tail().base().next_offset;
         };

@@ -1,4 +1,4 @@
-//! Reads the journal in large chunks, once for all logs whose blocks have left the cache's window.
+//! Reads the journal in large chunks, once for all logs whose blocks have left the window.
 //!
 //! The logs' blocks are interleaved, so a read for each would be slow. A chunk is read whole once a few of its
 //! blocks were needed, and kept until its file is released. A job validates these bytes as it would any read,

@@ -173,9 +173,6 @@ impl Replicas<'_> {
             Output::Committed { index } => {
                 let group = &mut self.replicas.groups[slot];
                 group.on_committed(index);
-                if !std::mem::replace(&mut group.is_unindexed, true) {
-                    self.replicas.unindexed.push(slot);
-                }
                 let term = group.raft().term();
                 self.emit(slot, RaftEvent::Committed { index, term });
             }

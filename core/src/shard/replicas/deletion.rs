@@ -24,7 +24,6 @@ impl ReplicasState {
 
     pub(crate) fn remove_group(&mut self, slot: Slot) {
         self.groups.remove(slot);
-        self.unindexed.retain(|it| *it != slot);
         self.quiescence.remove_group(slot);
     }
 }

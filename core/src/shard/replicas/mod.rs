@@ -20,6 +20,7 @@ mod members;
 mod propose;
 mod quiescence;
 mod segment_map;
+mod window_index;
 mod wire;
 
 pub(super) use fullness::Fullness;
@@ -99,8 +100,6 @@ pub(super) struct ReplicasState {
     deletions: VecDeque<Deletion>,
     /// When any group's term last changed.
     pub(super) term_changed_at: Nanos,
-    /// The logs that have committed blocks since they were last added to the cache's index.
-    pub(super) unindexed: Vec<Slot>,
     outbox: Outbox,
     held: Held,
     /// The group whose block is being built. Its Raft is not called until the block is closed.
@@ -125,7 +124,6 @@ impl ReplicasState {
             intake: intake::Intake::default(),
             is_reclaim_due: true,
             leadership: BTreeMap::new(),
-            unindexed: Vec::new(),
             term_changed_at: Nanos(0),
             outbox: Outbox::default(),
             held: Held::default(),

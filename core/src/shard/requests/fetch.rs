@@ -239,11 +239,11 @@ impl Requests<'_> {
         if request.isolation == Isolation::Fragment {
             return self.fetch_fragment(slot, request);
         }
+        let skips_checks =
+            bugs::is_on(Bug::CacheServesTrimmed) && self.reader().has_cached(slot, request.from);
+        let group = &self.replicas.groups[slot];
         let end = readable_end(group, &request);
-        let cache = &self.replicas.journal.cache;
-        if bugs::is_on(Bug::CacheServesTrimmed)
-            && cache.end_after(group.id(), request.from).is_some()
-        {
+        if skips_checks {
             let last = group.raft().commit();
             if let Some(blocks) = self.reader().fetch(slot, request, last) {
                 self.reply_blocks(slot, &request, blocks);
@@ -340,10 +340,6 @@ impl Requests<'_> {
             busy: self.fetch_reply(slot, request, FetchOutcome::Busy),
         };
         self.cx.counters.read_bytes += size as u64;
-        if !self.replicas.journal.cache.may_lend() {
-            self.cx.counters.read_copied_bytes += size as u64;
-            payload = InlineVec::from_iter([payload.concat().into()]);
-        }
         if self.replicas.groups[slot].producers().state().time > 0 {
             if !request.reads_batches
                 && trusted_blocks(&payload).any(|block| block.needs_expansion())

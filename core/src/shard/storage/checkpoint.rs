@@ -97,7 +97,7 @@ impl Storage<'_> {
             {
                 self.storage.writers[slot].stage = Stage::Idle;
                 let keep_count = self.cx.shape.bounds.tail_keep_count.min(share);
-                group.on_checkpoint_durable(through, keep_count);
+                group.on_checkpoint_durable(through, keep_count, &self.replicas.journal);
                 self.replicas.is_reclaim_due = true;
             }
         }

@@ -450,9 +450,19 @@ impl Swarm {
         !(self.seed / 7).is_multiple_of(3)
     }
 
-    /// The size of a shard's read cache. Only the last two leave room for read-ahead.
-    pub(crate) fn read_cache_size(&self) -> usize {
-        [0, 8 << 10, 64 << 10, 256 << 10, 2 << 20][(self.seed / 3 % 5) as usize]
+    /// The size of a shard's read cache after it has changed `period` times. Only the last three hold a slab.
+    pub(crate) fn read_cache_size(&self, period: u64) -> usize {
+        [0, 64 << 10, 256 << 10, 768 << 10, 2 << 20][((self.seed / 3 + 3 * period) % 5) as usize]
+    }
+
+    /// Whether the cache's size and the room for replies change while a node runs.
+    pub(crate) fn changes_memory_limits(&self) -> bool {
+        self.seed % 7 >= 4
+    }
+
+    /// The room for fetch replies after it has changed `period` times.
+    pub(crate) fn reply_room(&self, period: u64) -> usize {
+        if period.is_multiple_of(3) { 1 } else { usize::MAX }
     }
 
     /// Whether a shard has room for only one fetch reply at a time, so that the others wait in line.

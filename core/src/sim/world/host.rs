@@ -6,8 +6,12 @@ use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::clocks::Clocks;
 use crate::id::Nanos;
-use crate::shard::{Event, Request};
+use crate::log::WriteId;
+use crate::shard::{Event, Request, Slab};
 use crate::sim::check::trims;
+
+/// If a shard's memory limits change, they last for this many journal writes. Those fill one or two slabs.
+const LIMIT_WRITE_COUNT: u64 = 64;
 
 impl World<'_> {
     pub(super) fn tell(&mut self, node: Party, event: Event<'_>) -> Result<(), Crashed> {
@@ -21,10 +25,9 @@ impl World<'_> {
             | Event::SpansRead(..)
             | Event::LoadSkipped(_)
             | Event::Slab(_)
+            | Event::ReadCacheSize(_)
+            | Event::ReplyRoom(..)
             | Event::Import(..) => None,
-            Event::ReadCacheSize(_) | Event::ReplyRoom(..) => {
-                Some("it is sent only at the start, before any check")
-            }
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
@@ -45,6 +48,21 @@ impl World<'_> {
         self.checked(node, |now, it| it.shard.step_event(now, event, &mut it.effects))
     }
 
+    /// Passes on what a node's worker thread would report at about the time of a journal write: an ordered slab, which the
+    /// allocator sometimes refuses, and new limits for the shard's memory.
+    pub(super) fn report_memory(&mut self, node: Party, write: WriteId) -> Result<(), Crashed> {
+        if let Some(size) = self.process(node).ordered_slabs.pop() {
+            let slab = if write.0.is_multiple_of(7) { None } else { Slab::new(size) };
+            self.tell(node, Event::Slab(slab))?;
+        }
+        if self.burst_swarm.changes_memory_limits() && write.0.is_multiple_of(LIMIT_WRITE_COUNT) {
+            let period = write.0 / LIMIT_WRITE_COUNT;
+            self.tell(node, Event::ReadCacheSize(self.burst_swarm.read_cache_size(period)))?;
+            self.tell(node, Event::ReplyRoom(None, self.burst_swarm.reply_room(period)))?;
+        }
+        Ok(())
+    }
+
     /// Ends the pause of retention that follows a start, or limits it to a topology that lags.
     pub(super) fn read_catalog(&mut self, node: Party) {
         let revision = self.operator.as_ref().map_or(0, |it| it.topology().restriction_revision);
@@ -60,7 +78,7 @@ impl World<'_> {
             match request {
                 Request::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
                 Request::AllocateSlab(size) => self.process(node).ordered_slabs.push(size),
-                Request::FreeSlab(_) => {}
+                Request::FreeSlab(mut slab) => assert!(slab.reclaim(), "a slab in use is freed"),
                 Request::CheckFiles(_) => unreachable!("the host does not offer that"),
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),

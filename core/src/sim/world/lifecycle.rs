@@ -110,7 +110,7 @@ impl World<'_> {
                 return;
             }
         };
-        let cache_size = shard::Event::ReadCacheSize(self.burst_swarm.read_cache_size());
+        let cache_size = shard::Event::ReadCacheSize(self.burst_swarm.read_cache_size(0));
         shard.step_event(clock.local(self.now), cache_size, &mut Effects::default());
         if self.burst_swarm.serves_one_fetch() {
             let room = shard::Event::ReplyRoom(None, 1);

@@ -288,9 +288,7 @@ impl World<'_> {
             Arrival::IdentitiesStored => self.step(node, Input::PinsStored),
             Arrival::MarkerStored => self.step(node, Input::PersistStored),
             Arrival::Stored(write) => {
-                if let Some(size) = self.process(node).ordered_slabs.pop() {
-                    self.tell(node, Event::Slab(crate::shard::Slab::new(size)))?;
-                }
+                self.report_memory(node, write)?;
                 self.step(node, Input::Stored(write))
             }
             Arrival::SegmentStored(write, true) => self.step(node, Input::SegmentStored(write)),

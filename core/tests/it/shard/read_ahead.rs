@@ -189,7 +189,7 @@ fn a_reader_waiting_for_a_trimmed_segment_is_refused() {
     assert_eq!(read(&mut bench, from), from);
     let size = bench.disk.segment_read_size;
     bench.send_trim(LOG, count);
-    bench.turns(8);
+    bench.turns(12);
     assert!(!bench.has_segment(LOG, 0));
     assert_eq!(bench.fetch_outcome(), FetchOutcome::Trimmed);
     assert_eq!(bench.disk.segment_read_size, size, "the trimmed segment was read");

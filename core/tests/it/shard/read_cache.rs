@@ -1,13 +1,13 @@
 //! The cache: what readers share, what a replay may evict, what they may hold, and what is never served from it.
 
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Effect, Shape};
 
 use super::rebuild::{LOG, cold, read_on};
 use crate::support::block::positions;
 use crate::support::wire::record;
-use crate::support::{Bench, SHAPE};
+use crate::support::{Bench, Cluster, SHAPE};
 
 const RECORD_SIZE: usize = 30_000;
 const LARGE: usize = 64 << 20;
@@ -59,6 +59,127 @@ fn written_blocks_are_served_without_a_disk_read_or_a_copy() {
     assert!(it.read_hit_bytes > count * RECORD_SIZE as u64);
 }
 
+/// Three nodes with large caches, a log, and its leader and followers.
+fn cluster_with_caches() -> (Cluster, GroupId, usize, [usize; 2]) {
+    let mut cluster = Cluster::new(3);
+    let log = cluster.create(&[0, 1, 2]);
+    let leader = cluster.leader(log);
+    for node in &mut cluster.nodes {
+        node.set_read_cache_size(LARGE);
+    }
+    (cluster, log, leader, [(leader + 1) % 3, (leader + 2) % 3])
+}
+
+fn allocated_size(cluster: &mut Cluster, node: usize) -> u64 {
+    let usage = cluster.nodes[node].observe().read_cache;
+    usage.bytes + usage.free_bytes
+}
+
+#[test]
+fn only_the_leader_caches_a_log_that_is_read_from_the_leader() {
+    let (mut cluster, log, leader, followers) = cluster_with_caches();
+    cluster.fill(log, 0..600);
+    cluster.assert_holds(leader, log, 0..600);
+    assert_eq!(cluster.nodes[leader].observe().counters.read_disk_bytes, 0);
+    for follower in followers {
+        assert_eq!(allocated_size(&mut cluster, follower), 0);
+    }
+}
+
+#[test]
+fn a_follower_caches_a_log_while_it_has_readers() {
+    let (mut cluster, log, _, [serving, idle]) = cluster_with_caches();
+    // The reader arrives after the first blocks have reached segments, and then falls far behind.
+    cluster.fill(log, 0..60);
+    cluster.assert_holds(serving, log, 0..60);
+    cluster.fill(log, 60..600);
+    cluster.assert_holds(serving, log, 0..600);
+    assert_eq!(cluster.nodes[serving].observe().counters.read_disk_bytes, 0);
+    assert_eq!(allocated_size(&mut cluster, idle), 0);
+
+    let left_at = cluster.now;
+    while cluster.now.since(left_at) < Nanos::from_millis(61_000) {
+        cluster.run(1000);
+    }
+    let before = cluster.nodes[serving].observe().read_cache.bytes;
+    cluster.fill(log, 600..900);
+    assert_eq!(cluster.nodes[serving].observe().read_cache.bytes, before);
+}
+
+#[test]
+fn small_records_are_cached_without_the_padding_of_their_write_batches() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    bench.fill(LOG, 0..3000, 256);
+    assert_eq!(bench.read(LOG, 0..3000, |at| record(256, at as u8)), 3000);
+    let seen = bench.observe();
+    assert_eq!(seen.counters.read_disk_bytes, 0);
+    let allocated = seen.read_cache.bytes + seen.read_cache.free_bytes;
+    assert!(allocated * 10 <= seen.counters.read_bytes * 13, "{:?}", seen.read_cache);
+}
+
+#[test]
+fn the_copy_from_the_window_takes_small_steps() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    let mut copied_size = 0;
+    for at in 0..200 {
+        bench.fill(LOG, at..at + 1, 10_000);
+        let before = copied_size;
+        copied_size = bench.observe().counters.read_cache_written_bytes;
+        assert!(copied_size - before < SHAPE.arena_size as u64 / 4);
+    }
+    assert!(copied_size > 1 << 20);
+}
+
+#[test]
+fn a_turn_that_writes_more_than_the_leaving_slabs_hold_loses_no_block() {
+    let mut bench = Bench::with_logs(4, SHAPE);
+    bench.set_read_cache_size(LARGE);
+    bench.fill(LOG, 0..60, RECORD_SIZE);
+    for log in 2..=4 {
+        for at in 0..8 {
+            bench.send_append(log, (1, 1), at, &record(RECORD_SIZE, at as u8));
+        }
+    }
+    let before = bench.observe().counters.journal_bytes;
+    bench.turns(8);
+    assert!(bench.observe().counters.journal_bytes - before > 24 * RECORD_SIZE as u64);
+    assert_eq!(read_on(&mut bench, 0, 60), 60);
+    assert_eq!(bench.observe().counters.read_disk_bytes, 0);
+}
+
+#[test]
+fn a_pinned_slab_returns_to_the_window_and_its_substitute_to_the_kernel() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(0);
+    bench.fill(LOG, 0..60, RECORD_SIZE);
+    let regions = bench.call(|shard, _, _| Vec::from_iter(shard.memory()));
+    bench.held_slices = Some(Vec::new());
+    assert_eq!(read_on(&mut bench, 59, 60), 60);
+    bench.fill(LOG, 60..120, RECORD_SIZE);
+    let usage = bench.observe().read_cache;
+    assert_eq!([usage.held_bytes, usage.bytes], [SHAPE.arena_size as u64; 2]);
+    bench.held_slices = None;
+    bench.fill(LOG, 120..180, RECORD_SIZE);
+    let usage = bench.observe().read_cache;
+    assert_eq!([usage.held_bytes, usage.bytes, usage.free_bytes], [0; 3]);
+    assert_eq!(bench.call(|shard, _, _| Vec::from_iter(shard.memory())), regions);
+}
+
+#[test]
+fn a_limit_of_zero_returns_every_slab_and_leaves_the_window() {
+    let mut bench = Bench::new();
+    bench.set_read_cache_size(LARGE);
+    bench.fill(LOG, 0..300, RECORD_SIZE);
+    bench.set_read_cache_size(0);
+    bench.turns(2);
+    let usage = bench.observe().read_cache;
+    assert_eq!((usage.bytes, usage.free_bytes, usage.held_bytes), (0, 0, 0));
+    assert_eq!(read_on(&mut bench, 293, 300), 300);
+    assert_eq!(bench.observe().counters.read_disk_bytes, 0);
+}
+
 #[test]
 fn a_replay_leaves_the_newest_blocks_in_the_cache() {
     let mut bench = Bench::new();
@@ -80,18 +201,14 @@ fn a_reader_that_holds_the_whole_cache_stops_no_append_and_keeps_its_bytes() {
     bench.held_slices = Some(Vec::new());
     assert_eq!(read_on(&mut bench, 0, 120), 120);
     let expected = bench.held_slices.as_ref().unwrap().concat();
-    for at in (120..600).step_by(20) {
-        bench.fill(LOG, at..at + 20, RECORD_SIZE);
-        assert_eq!(read_on(&mut bench, at, at + 20), at + 20);
-    }
-    // Further replies are copies, so the reader holds no more than the cache had.
-    let it = bench.observe();
-    assert!(
-        (2 << 20..8 << 20).contains(&it.read_cache.held_bytes)
-            && it.counters.read_copied_bytes > 4 << 20
-    );
+    bench.fill(LOG, 120..600, RECORD_SIZE);
+    // The reader pins no more than the window and the cache had.
+    let usage = bench.observe().read_cache;
+    assert!((2 << 20..=5 << 20).contains(&usage.held_bytes), "{usage:?}");
+    assert!(usage.bytes + usage.free_bytes <= 4 << 20, "{usage:?}");
     assert!(bench.held_slices.take().unwrap().concat().starts_with(&expected));
     bench.fill(LOG, 600..620, RECORD_SIZE);
+    assert_eq!(read_on(&mut bench, 0, 620), 620);
     assert_eq!(bench.observe().read_cache.held_bytes, 0);
 }
 
@@ -120,10 +237,7 @@ fn a_lower_limit_frees_the_oldest_blocks() {
     assert!(bench.slab_count > 32);
     bench.set_read_cache_size(2 << 20);
     bench.turns(8);
-    assert!(
-        bench.slab_count <= 8 + SHAPE.arena_count as isize
-            && bench.observe().read_cache.bytes <= 2 << 20
-    );
+    assert!(bench.slab_count <= 8 && bench.observe().read_cache.bytes <= 2 << 20);
     assert_eq!(read_on(&mut bench, count - 50, count), count);
     assert_eq!(bench.observe().counters.read_disk_bytes, 0);
     assert_eq!(read_on(&mut bench, 0, count), count);

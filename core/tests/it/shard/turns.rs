@@ -264,3 +264,16 @@ fn a_hung_disk_holds_up_no_read_at_the_end_and_does_not_count_as_load() {
         bench.turns(1000);
     }
 }
+
+#[test]
+fn the_rounds_of_a_slow_joint_read_count_as_progress() {
+    let (mut bench, _) = cold();
+    bench.delay(|effect| matches!(effect, Effect::Load { .. }));
+    for _ in 0..3 {
+        bench.tell(Event::SpansRead(&[vec![0; 4096].into()], &[]));
+        (0..20).for_each(|_| _ = bench.send_fetch(LOG, 0, ReadMode::Committed, 0));
+        bench.turns(900);
+        let reply = bench.client.last_fetch;
+        assert_eq!((reply.outcome, reply.retry_after_us), (FetchOutcome::Busy.code(), 1));
+    }
+}

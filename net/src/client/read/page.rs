@@ -64,7 +64,8 @@ pub struct ReadRequest {
     /// Whether the page is empty if its first block exceeds `size_max`. Older nodes ignore it, and so do kept logs unless
     /// `size_max` is 0.
     pub is_strict: bool,
-    /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon.
+    /// Whether the page may refer to the cache of a node in this process. The caller must then drop it soon, because it
+    /// pins that memory.
     pub borrows: bool,
     /// A number from [`Client::new_reader`], or 0. A node gives each reader of a connection an equal share.
     pub reader: u16,

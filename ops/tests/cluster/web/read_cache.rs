@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Stdio;
+use std::time::Duration;
 
 use kafka_protocol::messages::FetchRequest;
 use ringwood_core::frame::code::ReadMode;
@@ -11,8 +12,10 @@ use ringwood_testing::wire::Wire;
 use ringwood_testing::{
     Fleet, Served, command, current, eventually, skip, skip_journal_fill, start, unused_address,
 };
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 const MIB: f64 = (1 << 20) as f64;
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const RECORD_SIZE: usize = 250_000;
 
 fn value(offset: usize) -> Vec<u8> {
@@ -37,6 +40,45 @@ fn receive(raw: &mut Raw, from: usize) -> usize {
 fn page_faults(node: &Served) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{}/stat", node.0.id())).unwrap();
     stat.rsplit(") ").next().unwrap().split(' ').nth(7).unwrap().parse().unwrap()
+}
+
+/// `RINGWOOD_CACHE_LOAD` replaces the flags of `bench`, for example by `--rate 1000 --payload 256`.
+#[test]
+fn three_nodes_cache_each_record_once_and_a_first_pass_reads_no_disk() {
+    let full_load = "--closed --concurrency 1024 --payload 16KiB".to_owned();
+    let load = std::env::var("RINGWOOD_CACHE_LOAD").unwrap_or(full_load);
+    let logs = "a,b,c";
+    let mut fleet = Fleet::init(3, &format!("--logs {logs}")).with_long_timeout();
+    let addresses = [unused_address(), unused_address(), unused_address()];
+    for (name, http) in NODES.iter().zip(&addresses) {
+        fleet.serve(name, &format!("--http {http} --memory 3GiB"));
+    }
+    fleet.await_health();
+    // A new leader has only its window.
+    fleet.await_leaders("each node leads a log", |it| NODES.iter().all(|node| it.contains(node)));
+    let total = |name: &str| addresses.iter().map(|http| scrape(http)[name]).sum::<f64>();
+    // Each journal passes through its window of 128 MiB four times.
+    while total("journal_written_bytes_total") < 3.0 * 512.0 * MIB {
+        fleet.run(&format!("bench --log {logs} --warmup 0s --duration 2s {load}"));
+    }
+    for log in logs.split(',') {
+        let mut read = fleet.command(&format!("read {log} --raw"));
+        assert!(read.stdout(Stdio::null()).status().unwrap().success());
+    }
+    // The metrics are up to a second old.
+    let mut stored = 0.0;
+    eventually("the reads are counted", || {
+        std::thread::sleep(Duration::from_millis(1100));
+        let before = std::mem::replace(&mut stored, total("read_bytes_total"));
+        stored > 0.0 && stored == before
+    });
+    let cached = total("read_cache_bytes") / stored;
+    let free = total("read_cache_free_bytes") / stored;
+    let from_disk = total("read_disk_bytes_total") / stored;
+    println!(
+        "per byte of {stored} stored: {cached:.3} cached, {free:.3} free, {from_disk:.4} read"
+    );
+    assert!(cached + free <= 1.3 && from_disk <= 0.02);
 }
 
 /// The node sees a machine whose free memory the test sets.
@@ -89,6 +131,30 @@ fn written_records_are_served_from_memory_until_the_machine_needs_it() {
     eventually("the cache may grow again", || {
         scrape(&http)["read_cache_limit_bytes"] > 1024.0 * MIB
     });
+}
+
+#[test]
+fn the_cache_of_one_busy_shard_follows_the_limit_of_the_process() {
+    let (mut fleet, http) = (Fleet::init(1, "--logs a --shards 4"), unused_address());
+    fleet.serve("n1", &format!("--http {http} --memory 8GiB --read-cache 4GiB"));
+    fleet.await_health();
+    let append = |mib: usize| fleet.run(&format!("append a --count {} --size 64KiB", 16 * mib));
+    let node = &fleet.running["n1"];
+    let leave_room = |mib: u64| {
+        let size = (node.memory_kib("VmData:") + (mib << 10)) << 10;
+        let limit = Rlimit { current: Some(size), maximum: None };
+        prlimit(Some(Pid::from_child(&node.0)), Resource::Data, limit).unwrap();
+    };
+    append(200);
+    leave_room(300);
+    append(400);
+    let metrics = scrape(&http);
+    assert!((96.0 * MIB..300.0 * MIB).contains(&metrics["read_cache_bytes"]), "{metrics:?}");
+    assert_eq!(metrics["read_cache_refused_allocations_total"], 0.0);
+
+    let resident = node.memory_kib("VmRSS:");
+    leave_room(64);
+    eventually("the cache has shrunk", || node.memory_kib("VmRSS:") < resident - (48 << 10));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::id::{Index, Lsn, Nanos, NodeId, Offset, Term};
 use crate::log::block::{AppendHeader, Block};
 use crate::log::checkpoint::Checkpoint;
 use crate::log::footer::FooterBuilder;
+use crate::log::journal::Journal;
 use crate::log::pieces::Pieces;
 use crate::log::producers::{ProducerTable, Producers};
 use crate::log::state::log_state::Change;
@@ -245,9 +246,27 @@ impl Group {
     }
 
     /// Raft may drop the blocks through `through` from memory, except for the last `keep_count`.
-    pub(crate) fn on_checkpoint_durable(&mut self, through: Index, keep_count: u64) {
+    pub(crate) fn on_checkpoint_durable(
+        &mut self,
+        through: Index,
+        keep_count: u64,
+        journal: &Journal,
+    ) {
+        self.update_window_index(journal);
         self.raft.set_tail_keep_count(keep_count);
         self.raft.released(through);
+    }
+
+    /// Makes the window's index list the committed blocks that are in the window now.
+    pub(crate) fn update_window_index(&mut self, journal: &Journal) {
+        let lists_uncommitted =
+            bugs::is_on(Bug::CacheKeepsTruncated) || bugs::is_on(Bug::CacheServesUncommitted);
+        let tail = self.raft.tail();
+        let commit = if lists_uncommitted { tail.last_index() } else { self.raft.commit() };
+        self.window_index.add(tail, commit, journal);
+        let start =
+            if bugs::is_on(Bug::CacheServesTrimmed) { Offset(0) } else { self.trims.start() };
+        self.window_index.drop_outdated(&journal.window, start);
     }
 
     /// A checkpoint drops all segments, and the blocks through `last`, because they are trimmed.

@@ -12,6 +12,7 @@ use super::floor::JournalFloor;
 use super::gaps::Gaps;
 use super::lease::Lease;
 use super::segment_map::SegmentMap;
+use super::window_index::WindowIndex;
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Term};
 use crate::log::producers::Producers;
 use crate::log::time_index::TimeIndexWriter;
@@ -57,9 +58,9 @@ pub(crate) struct Group {
     are_loss_flags_due: bool,
     /// Raft must be flushed at the end of the turn.
     is_dirty: bool,
-    /// The last block that was offered to the cache's index, and whether `ReplicasState::unindexed` lists the log.
-    pub(crate) indexed: Index,
-    pub(crate) is_unindexed: bool,
+    pub(crate) window_index: WindowIndex,
+    /// When this replica last served the log's blocks without leading it.
+    pub(crate) follower_read_at: Option<Nanos>,
     pub(super) time_index: TimeIndexWriter,
 }
 
@@ -111,8 +112,8 @@ impl Group {
             lost: Doubt::default(),
             are_loss_flags_due: false,
             is_dirty: false,
-            indexed: Index(0),
-            is_unindexed: false,
+            window_index: WindowIndex::default(),
+            follower_read_at: None,
             time_index: TimeIndexWriter::default(),
         }
     }

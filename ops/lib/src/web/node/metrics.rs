@@ -158,6 +158,8 @@ impl Scrape {
         out.counter("read_cache_hit_bytes", "Bytes returned to readers that were in the read cache.", self.sum(|it| it.counters.read_hit_bytes))?;
         out.counter("read_cache_miss_bytes", "Bytes returned to readers after a wait for the disk.", self.sum(|it| it.counters.read_miss_bytes))?;
         out.counter("read_cache_evicted_bytes", "Memory that the read cache has freed to make room.", self.sum(|it| it.read_cache.evicted_bytes))?;
+        out.counter("read_cache_written_bytes", "Bytes of newly written records that were copied into the read cache.", self.sum(|it| it.counters.read_cache_written_bytes))?;
+        out.counter("read_cache_refused_allocations", "Allocations for the read cache that the kernel has refused.", self.sum(|it| it.read_cache.refused_allocations))?;
         out.gauge("read_cache_bytes", "Memory that the read cache uses.", self.sum(|it| it.read_cache.bytes))?;
         out.gauge("read_cache_free_bytes", "Memory that the read cache keeps ready for new records.", self.sum(|it| it.read_cache.free_bytes))?;
         out.gauge("read_cache_held_bytes", "Memory that the read cache has evicted, and that unsent replies still hold.", self.sum(|it| it.read_cache.held_bytes))?;
