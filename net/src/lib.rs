@@ -69,8 +69,7 @@ pub mod disk;
 mod event_loop;
 pub mod failure;
 pub mod gossip;
-#[doc(hidden)]
-pub mod memory;
+mod memory;
 pub mod node;
 mod notices;
 mod pipe;
