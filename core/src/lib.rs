@@ -22,6 +22,8 @@ pub mod clocks;
 #[doc(hidden)]
 pub mod compaction;
 #[doc(hidden)]
+pub mod fair_queue;
+#[doc(hidden)]
 pub mod fitness;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod frame;
@@ -29,8 +31,6 @@ pub mod frame;
 pub mod gossip;
 #[doc(hidden)]
 pub mod lease;
-#[doc(hidden)]
-pub mod line;
 #[cfg_attr(not(api_check), doc(hidden))]
 pub mod log;
 #[doc(hidden)]

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::fair_queue::{self, Line};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 use crate::limits::{CONNECTION_QUEUE_SIZE_MAX, FETCH_TURN_SIZE_MAX};
-use crate::line::{self, Line};
 use crate::shard::reader::{DiskLoad, FetchRequest};
 
 /// Released clients repeat a fetch that is unanswered one second after its wait, so it is answered `busy` before.
@@ -17,7 +17,7 @@ const SWEEP_INTERVAL: Nanos = Nanos::from_millis(100);
 const WAITING_COUNT_MAX: usize = 1 << 16;
 const CONNECTION_COUNT_MAX: usize = WAITING_COUNT_MAX / 8;
 
-type Claim = line::Claim<(ConnectionId, u16)>;
+type Claim = fair_queue::Claim<(ConnectionId, u16)>;
 type Fetch = (GroupId, FetchRequest);
 
 /// The replies of one connection.

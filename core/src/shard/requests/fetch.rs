@@ -8,6 +8,7 @@ use super::subscriptions::has_news;
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
+use crate::fair_queue::Claim;
 use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
@@ -16,7 +17,6 @@ use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, MODE_SUBSCRIPTION, re
 use crate::frame::v2::{LEASE_READ_MODE, VERSION_3, VERSION_7};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
-use crate::line::Claim;
 use crate::log::block::expand::Expansion;
 use crate::log::transactions::Stability;
 use crate::shard::common::{Encoder, Slot, trusted_blocks};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use ringwood_core::fair_queue::{Claim, Line};
 use ringwood_core::id::GroupId;
-use ringwood_core::line::{Claim, Line};
 use tokio::sync::{Notify, oneshot};
 
 use crate::lock;

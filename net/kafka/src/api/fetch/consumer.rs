@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::Policy;
-use ringwood_core::line::Claim;
+use ringwood_core::fair_queue::Claim;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout};
