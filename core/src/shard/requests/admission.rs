@@ -1,11 +1,11 @@
 //! Decides when a fetch is served, so that no reply is built that cannot be sent.
 //!
-//! A fetch waits in its connection's [`Line`] until the connection has room for the reply, and then in the shard's
+//! A fetch waits in its connection's [`FairQueue`] until the connection has room for the reply, and then in the shard's
 //! until the shard has the time, the memory and a disk read for it. Usually both lines are empty.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::fair_queue::{self, Line};
+use crate::fair_queue::{self, FairQueue};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 use crate::limits::{CONNECTION_QUEUE_SIZE_MAX, FETCH_TURN_SIZE_MAX};
 use crate::shard::reader::{DiskLoad, FetchRequest};
@@ -17,20 +17,20 @@ const SWEEP_INTERVAL: Nanos = Nanos::from_millis(100);
 const WAITING_COUNT_MAX: usize = 1 << 16;
 const CONNECTION_COUNT_MAX: usize = WAITING_COUNT_MAX / 8;
 
-type Claim = fair_queue::Claim<(ConnectionId, u16)>;
+type Demand = fair_queue::Demand<(ConnectionId, u16)>;
 type Fetch = (GroupId, FetchRequest);
 
 /// The replies of one connection.
 #[derive(Debug)]
 struct Outlet {
-    line: Line<(ConnectionId, u16), Fetch>,
+    line: FairQueue<(ConnectionId, u16), Fetch>,
     /// The bytes that fit in its queue. It is less than the queue's limit, which leaves room for one more reply.
     room: usize,
     /// The replies of this turn, which the host has yet to queue.
     built_size: usize,
     /// The fetches that have left its line and have no reply yet, and until when their room stays reserved. A hung
     /// disk therefore does not hold up reads from memory.
-    reserved: VecDeque<(RequestId, Claim, Nanos)>,
+    reserved: VecDeque<(RequestId, Demand, Nanos)>,
     /// Their sizes: of replays, and of reads at the end.
     reserved_sizes: [usize; 2],
 }
@@ -38,7 +38,7 @@ struct Outlet {
 impl Default for Outlet {
     fn default() -> Self {
         Self {
-            line: Line::default(),
+            line: FairQueue::default(),
             room: CONNECTION_QUEUE_SIZE_MAX / 2,
             built_size: 0,
             reserved: VecDeque::new(),
@@ -54,12 +54,12 @@ impl Outlet {
         [size + self.reserved_sizes[0], size].map(|it| it < self.room)
     }
 
-    fn reserve(&mut self, now: Nanos, claim: Claim, request: RequestId) {
+    fn reserve(&mut self, now: Nanos, claim: Demand, request: RequestId) {
         self.reserved_sizes[usize::from(claim.is_at_end)] += claim.size;
         self.reserved.push_back((request, claim, now.after(QUEUE_TIMEOUT)));
     }
 
-    fn release(&mut self, request: RequestId) -> Option<Claim> {
+    fn release(&mut self, request: RequestId) -> Option<Demand> {
         let at = self.reserved.iter().position(|it| it.0 == request)?;
         let (_, claim, _) = self.reserved.remove(at)?;
         self.reserved_sizes[usize::from(claim.is_at_end)] -= claim.size;
@@ -83,7 +83,7 @@ pub(super) struct Admission {
     queued: BTreeSet<ConnectionId>,
     /// Those with replies in this turn.
     answered: Vec<ConnectionId>,
-    line: Line<(ConnectionId, u16), Fetch>,
+    line: FairQueue<(ConnectionId, u16), Fetch>,
     waiting_count: usize,
     /// The bytes that the node has for further replies, if the host has said so.
     room: Option<usize>,
@@ -117,7 +117,7 @@ impl Admission {
     pub(super) fn enter(
         &mut self,
         now: Nanos,
-        claim: Claim,
+        claim: Demand,
         fetch: Fetch,
         disk: DiskLoad,
     ) -> Verdict {

@@ -8,7 +8,7 @@ use super::subscriptions::has_news;
 use super::{RETRY_AFTER_US, Requests};
 use crate::InlineVec;
 use crate::bugs::{self, Bug};
-use crate::fair_queue::Claim;
+use crate::fair_queue::Demand;
 use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
@@ -169,7 +169,7 @@ impl Requests<'_> {
         let rest = rest.filter(|it| *it <= 2 * u64::from(FETCH_SIZE_MAX));
         let rest = rest.filter(|_| self.reader().has_cached(slot, request.from));
         let size_max = (request.size_max as usize).max(REPLAY_SIZE_MIN);
-        let claim = Claim {
+        let claim = Demand {
             reader: (request.connection, request.reader),
             size: rest.map_or(size_max, |it| size_max.min(it as usize)),
             is_at_end: rest.is_some(),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Semaphore;
 
-pub(crate) use self::pool::{Charge, Owner, Pool, Turn};
+pub(crate) use self::pool::{Admission, Charge, Owner, Pool};
 
 const MIB: usize = 1 << 20;
 /// What an array element of a request takes once it is decoded and answered.
@@ -28,7 +28,7 @@ pub(crate) struct Budget {
     pub(crate) replies: Arc<Pool>,
     /// The partitions of fetch sessions. Nothing waits for it: a consumer does without a session instead.
     pub(crate) sessions: Arc<Pool>,
-    /// Records in unsent Fetch replies, and the reads in flight for them. Consumers take turns at it.
+    /// Records in unsent Fetch replies, and the reads in flight for them. Consumers queue for it.
     pub(crate) records: Arc<Pool>,
     /// Pages that wait for a consumer's next fetch. Nothing waits for it: the consumer reads them again instead.
     pub(crate) pages: Arc<Pool>,

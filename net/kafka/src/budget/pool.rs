@@ -1,15 +1,15 @@
-//! One share of the memory budget, with its charges and its line of consumers.
+//! One share of the memory budget, with its charges and its queue of consumers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use ringwood_core::fair_queue::{Claim, Line};
+use ringwood_core::fair_queue::{Demand, FairQueue};
 use ringwood_core::id::GroupId;
 use tokio::sync::{Notify, oneshot};
 
 use crate::lock;
 
-/// A turn allows at most this part of the free memory, unless it has claimed more. Responses therefore shrink as the
+/// An admission allows at most this part of the free memory, unless it has demanded more. Responses therefore shrink as the
 /// share fills up.
 const ALLOWANCE_PART: usize = 8;
 
@@ -30,7 +30,7 @@ pub(crate) struct Pool {
     pub(super) owner_limit: usize,
     pub(super) usage: Mutex<Usage>,
     released: Arc<Notify>,
-    /// A consumer has had to wait in line.
+    /// A consumer has had to wait in the queue.
     queued: Notify,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Pool {
 pub(super) struct Usage {
     pub(super) total: usize,
     pub(super) by_owner: BTreeMap<Owner, usize>,
-    pub(super) line: Line<u64, (Owner, oneshot::Sender<Charge>)>,
+    pub(super) queue: FairQueue<u64, (Owner, oneshot::Sender<Charge>)>,
 }
 
 /// A part of a pool, which is returned on drop.
@@ -49,29 +49,29 @@ pub(crate) struct Charge {
     pub(super) size: usize,
 }
 
-/// A consumer's turn at a pool.
+/// A consumer's admission at a pool.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    /// The claimed size.
+pub(crate) struct Admission {
+    /// The demanded size.
     pub(crate) charge: Charge,
     /// The size to which the charge may grow.
     pub(crate) allowance: usize,
 }
 
-impl Turn {
+impl Admission {
     fn new(charge: Charge, free_size: usize) -> Self {
         let allowance = charge.size.max((charge.size + free_size) / ALLOWANCE_PART);
         Self { charge, allowance }
     }
 }
 
-/// A place in a pool's line. A consumer that gives it up gets the same place when it asks again.
+/// A place in a pool's queue. A consumer that gives it up gets the same place when it asks again.
 struct Place<'a>(&'a Pool, Option<oneshot::Receiver<Charge>>);
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         if self.1.take().is_some() {
-            lock(&self.0.usage).line.remove(|it| it.1.is_closed());
+            lock(&self.0.usage).queue.remove(|it| it.1.is_closed());
         }
     }
 }
@@ -124,35 +124,40 @@ impl Pool {
         }
     }
 
-    /// A turn without a wait, if something is free. Whoever is then in line waits at the limit of another owner.
-    pub(crate) fn try_turn(self: &Arc<Self>, owner: &Owner, size: usize) -> Option<Turn> {
+    /// An admission without a wait, if something is free. Whoever is then in the queue waits at the limit of another owner.
+    pub(crate) fn try_admission(self: &Arc<Self>, owner: &Owner, size: usize) -> Option<Admission> {
         let free_size = self.free(owner);
-        (free_size > 0).then(|| Turn::new(self.charge(owner, size), free_size.saturating_sub(size)))
+        (free_size > 0)
+            .then(|| Admission::new(self.charge(owner, size), free_size.saturating_sub(size)))
     }
 
-    /// Waits in line until something is free, and charges the claimed size.
-    pub(crate) async fn take_turn(self: &Arc<Self>, claim: Claim<u64>, owner: &Owner) -> Turn {
-        let (sender, turn) = oneshot::channel();
-        lock(&self.usage).line.push(claim, (owner.clone(), sender));
-        self.grant_turns();
-        let mut place = Place(self, Some(turn));
+    /// Waits in the queue until something is free, and charges the demanded size.
+    pub(crate) async fn await_admission(
+        self: &Arc<Self>,
+        demand: Demand<u64>,
+        owner: &Owner,
+    ) -> Admission {
+        let (sender, admission) = oneshot::channel();
+        lock(&self.usage).queue.push(demand, (owner.clone(), sender));
+        self.admit_queued();
+        let mut place = Place(self, Some(admission));
         let charge = place.1.as_mut().expect("set above").await;
         place.1 = None;
-        Turn::new(charge.expect("the pool keeps its line"), self.free(owner))
+        Admission::new(charge.expect("the pool keeps its queue"), self.free(owner))
     }
 
-    /// Tells the line how many bytes a turn has brought.
-    pub(crate) fn correct_turn(&self, claim: Claim<u64>, size: usize) {
-        lock(&self.usage).line.correct(claim, size);
+    /// Tells the queue how many bytes an admission has brought.
+    pub(crate) fn correct_demand(&self, demand: Demand<u64>, size: usize) {
+        lock(&self.usage).queue.correct(demand, size);
     }
 
-    /// Ends when a consumer waits in line for memory that this owner could free.
+    /// Ends when a consumer waits in the queue for memory that this owner could free.
     pub(crate) async fn wanted(&self, owner: &Owner) {
         loop {
             let queued = self.queued.notified();
             {
                 let usage = lock(&self.usage);
-                if !usage.line.is_empty() && self.free_in(&usage, owner) == 0 {
+                if !usage.queue.is_empty() && self.free_in(&usage, owner) == 0 {
                     return;
                 }
             }
@@ -160,17 +165,17 @@ impl Pool {
         }
     }
 
-    fn grant_turns(self: &Arc<Self>) {
+    fn admit_queued(self: &Arc<Self>) {
         let next = || {
             let usage = &mut *lock(&self.usage);
             (usage.total < self.limit).then_some(())?;
             let (by_owner, limit) = (&usage.by_owner, Some(&self.owner_limit));
-            usage.line.pop(|_, (owner, _)| by_owner.get(owner) < limit)
+            usage.queue.pop(|_, (owner, _)| by_owner.get(owner) < limit)
         };
-        while let Some((claim, (owner, sender))) = next() {
-            let _ = sender.send(self.charge(&owner, claim.size));
+        while let Some((demand, (owner, sender))) = next() {
+            let _ = sender.send(self.charge(&owner, demand.size));
         }
-        if !lock(&self.usage).line.is_empty() {
+        if !lock(&self.usage).queue.is_empty() {
             self.queued.notify_waiters();
         }
     }
@@ -226,11 +231,11 @@ impl Charge {
                 usage.by_owner.remove(&self.owner);
             }
         }
-        let has_line = !usage.line.is_empty();
+        let has_line = !usage.queue.is_empty();
         drop(usage);
         if size < old {
             if has_line {
-                pool.grant_turns();
+                pool.admit_queued();
             }
             pool.released.notify_waiters();
         }
@@ -255,19 +260,20 @@ mod tests {
         let [alice, bob, nobody] =
             [Owner::User("alice".into()), Owner::User("bob".into()), Owner::Anonymous];
         let held = [&alice, &nobody].map(|it| pool.charge(it, 50));
-        let mut turns = [(1, &alice), (2, &bob), (3, &bob), (4, &nobody)].map(|(reader, owner)| {
-            let (size, is_at_end) = (50, false);
-            Box::pin(pool.take_turn(Claim { reader, size, is_at_end }, owner))
-        });
-        assert!(turns.iter_mut().all(|it| it.now_or_never().is_none()));
+        let mut admissions =
+            [(1, &alice), (2, &bob), (3, &bob), (4, &nobody)].map(|(reader, owner)| {
+                let (size, is_at_end) = (50, false);
+                Box::pin(pool.await_admission(Demand { reader, size, is_at_end }, owner))
+            });
+        assert!(admissions.iter_mut().all(|it| it.now_or_never().is_none()));
         let [of_alice, mut last] = held;
         for at in 1..4 {
             drop(last);
-            assert!(turns[at + 1..].iter_mut().all(|it| it.now_or_never().is_none()));
-            last = turns[at].as_mut().now_or_never().unwrap().charge;
+            assert!(admissions[at + 1..].iter_mut().all(|it| it.now_or_never().is_none()));
+            last = admissions[at].as_mut().now_or_never().unwrap().charge;
         }
         drop(of_alice);
-        assert!(turns[0].as_mut().now_or_never().is_some());
+        assert!(admissions[0].as_mut().now_or_never().is_some());
     }
 
     #[test]
@@ -275,19 +281,19 @@ mod tests {
         let pool = Pool::new(100, 50);
         let [alice, bob] = ["alice", "bob"].map(|name| Owner::User(name.into()));
         let is_wanted = || [&alice, &bob].map(|owner| pool.wanted(owner).now_or_never().is_some());
-        assert_eq!(pool.try_turn(&alice, 4).unwrap().allowance, 12);
-        let _held = pool.try_turn(&alice, 50).unwrap();
-        assert!(pool.try_turn(&alice, 1).is_none());
+        assert_eq!(pool.try_admission(&alice, 4).unwrap().allowance, 12);
+        let _held = pool.try_admission(&alice, 50).unwrap();
+        assert!(pool.try_admission(&alice, 1).is_none());
         assert_eq!(is_wanted(), [false, false]);
 
         let mut wanted = Box::pin(pool.wanted(&alice));
         assert!(wanted.as_mut().now_or_never().is_none());
-        let claim = Claim { reader: 1, size: 1, is_at_end: false };
-        let mut turn = Box::pin(pool.take_turn(claim, &alice));
-        assert!(turn.as_mut().now_or_never().is_none());
+        let demand = Demand { reader: 1, size: 1, is_at_end: false };
+        let mut admission = Box::pin(pool.await_admission(demand, &alice));
+        assert!(admission.as_mut().now_or_never().is_none());
         assert!(wanted.now_or_never().is_some());
         assert_eq!(is_wanted(), [true, false]);
-        let _rest = pool.try_turn(&bob, 50).unwrap();
+        let _rest = pool.try_admission(&bob, 50).unwrap();
         assert_eq!(is_wanted(), [true, true]);
     }
 

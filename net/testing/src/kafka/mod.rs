@@ -54,14 +54,18 @@ impl Raw {
 
     /// Loopback's buffers take megabytes. These are as small as those of a Java consumer on Ethernet.
     pub fn connect_with_small_buffers(address: &str) -> Self {
+        Self::try_connect_with_small_buffers(address, HANG_TIMEOUT).unwrap()
+    }
+
+    pub fn try_connect_with_small_buffers(address: &str, timeout: Duration) -> io::Result<Self> {
         let address: SocketAddr = address.parse().unwrap();
         let domain = socket2::Domain::for_address(address);
-        let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None).unwrap();
-        socket.set_recv_buffer_size(64 << 10).unwrap();
-        socket.set_tcp_mss(1460).unwrap();
-        socket.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        socket.connect(&address.into()).unwrap();
-        Self(Box::new(TcpStream::from(socket)))
+        let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None)?;
+        socket.set_recv_buffer_size(64 << 10)?;
+        socket.set_tcp_mss(1460)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.connect_timeout(&address.into(), timeout)?;
+        Ok(Self(Box::new(TcpStream::from(socket))))
     }
 
     /// For a broker that may be down or paused. `timeout` applies to each read and write.

@@ -119,11 +119,16 @@ pub(super) fn consume(world: &World, mut rng: Rng) {
     });
 }
 
-/// Waits on all logs at once and has no fetch session, so the listener opens an implicit one.
+/// Waits on all logs at once and has no fetch session, so the listener opens an implicit one. Now and then it stalls.
 pub(super) fn consume_widely(world: &World, mut rng: Rng) {
     let [mut broker, mut other] = [(); 2].map(|()| Connection::new(world, rng.usize(..3)));
-    let (mut positions, mut known_era) = ([0; LOGS.len()], Era::default());
-    let mut step = || {
+    let (mut positions, mut known_era) = ([0_u64; LOGS.len()], Era::default());
+    let mut step = |stalls: bool| {
+        // It goes back for a reply that is large enough to be released, and to be read again.
+        if stalls {
+            positions.iter_mut().for_each(|position| *position = position.saturating_sub(500));
+            broker.stall = Some(Duration::from_millis(900));
+        }
         world.persist("a wide fetch", |era| {
             if std::mem::replace(&mut known_era, era) != era {
                 positions.fill(0);
@@ -137,13 +142,17 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
             }));
             let request = request.with_isolation_level(1).with_max_wait_ms(100);
             let error_code = |it: &FetchResponse| {
-                let mut codes = it.responses.iter().map(|it| it.partitions[0].error_code);
+                let mut codes =
+                    it.responses.iter().flat_map(|it| &it.partitions).map(|it| it.error_code);
                 codes.find(|it| *it != 0 && *it != Code::OffsetOutOfRange.code()).unwrap_or(0)
             };
             let topics = broker.call(12, &request, error_code)?.unwrap().responses;
-            assert_eq!(topics.len(), LOGS.len());
-            for ((log, from), topic) in LOGS.into_iter().zip(&mut positions).zip(&topics) {
-                let data = &topic.partitions[0];
+            // As in Kafka, neighbouring partitions of one topic share its entry.
+            let partitions =
+                topics.iter().flat_map(|it| it.partitions.iter().map(move |data| (it, data)));
+            assert_eq!(partitions.clone().count(), LOGS.len());
+            for ((log, from), (topic, data)) in LOGS.into_iter().zip(&mut positions).zip(partitions)
+            {
                 assert_eq!((&**topic.topic, data.partition_index), partition_of(log));
                 *from = if data.error_code == 0 {
                     assert!(data.high_watermark >= *from as i64, "{log}: the end is below {from}");
@@ -156,11 +165,11 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
         })
     };
     while world.reads() {
-        step();
+        step(rng.u8(..20) == 0);
         std::thread::sleep(Duration::from_millis(30));
     }
     for (at, log) in LOGS.into_iter().enumerate() {
-        world.read_to_end(log, || step()[at]);
+        world.read_to_end(log, || step(false)[at]);
     }
 }
 

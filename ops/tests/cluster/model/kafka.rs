@@ -20,6 +20,8 @@ use super::{TIMEOUT, World};
 pub(super) struct Connection<'a> {
     world: &'a World,
     raw: Option<Raw>,
+    /// The next call uses a new connection with small buffers, and leaves its reply unread for this long.
+    pub(super) stall: Option<std::time::Duration>,
     broker: usize,
     session: Option<Session>,
 }
@@ -40,8 +42,7 @@ pub(super) fn partition_of(log: &str) -> (&str, i32) {
 
 impl<'a> Connection<'a> {
     pub(super) fn new(world: &'a World, broker: usize) -> Self {
-        let (raw, session) = (None, None);
-        Self { world, raw, broker, session }
+        Self { world, raw: None, stall: None, broker, session: None }
     }
 
     /// Each node is in the rack of its name.
@@ -57,9 +58,14 @@ impl<'a> Connection<'a> {
         error_code: impl Fn(&R::Response) -> i16,
     ) -> Result<Result<R::Response, Code>, String> {
         let address = &self.world.brokers[self.broker % self.world.brokers.len()];
-        let raw = self.raw.take().map_or_else(|| Raw::try_connect(address, TIMEOUT), Ok);
+        let stall = self.stall.take();
+        let raw = match stall {
+            Some(_) => Raw::try_connect_with_small_buffers(address, TIMEOUT),
+            None => self.raw.take().map_or_else(|| Raw::try_connect(address, TIMEOUT), Ok),
+        };
         let reply = raw.and_then(|mut raw| {
             raw.send(version, request);
+            std::thread::sleep(stall.unwrap_or_default());
             Ok((raw.receive::<R>(version)?, raw))
         });
         let cause = match reply {

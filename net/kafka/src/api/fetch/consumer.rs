@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ringwood_core::catalog::access::Policy;
-use ringwood_core::fair_queue::Claim;
+use ringwood_core::fair_queue::Demand;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -19,7 +19,7 @@ use super::pieces::Pieces;
 use super::planner::{Action, Event, Finished, Planner};
 use super::reply::Reply;
 use super::session::{CLOSING_EPOCH, IMPLICIT, OPENING_EPOCH, Session};
-use crate::budget::{Budget, Charge, Owner, Turn};
+use crate::budget::{Admission, Budget, Charge, Owner};
 use crate::cluster::Cluster;
 use crate::cluster::tails::{News, Watcher};
 use crate::security::access::{Operation, User};
@@ -28,8 +28,8 @@ use crate::wire::{Code, fetch as wire};
 
 /// The longest wait while others need the memory of the request. It is the default of Kafka's consumer.
 const SHORT_WAIT: Duration = Duration::from_millis(500);
-/// A consumer that has no turn by then gets an empty response, long before it would give up on the request.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A consumer that has no admission by then gets an empty response, long before it would give up on the request.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of a consumer that tails and timers reach between its requests.
 struct State {
@@ -250,8 +250,8 @@ impl<'a> Consumer<'a> {
     /// Performs actions until the response may be finished.
     async fn plan(&self, user: &User, request: &Fetch, asked_at: Instant) {
         let state = &self.state;
-        // The claim of the response's latest turn. The queue is then told what the turn has brought.
-        let mut claim = None;
+        // The demand of the response's latest admission. The queue is then told what the admission has brought.
+        let mut demand = None;
         loop {
             let action = state.planner.borrow_mut().next(Instant::now());
             match action {
@@ -269,15 +269,15 @@ impl<'a> Consumer<'a> {
                     }
                 }
                 Action::Admit { size, is_at_end } => {
-                    let wanted = Claim { reader: self.number, size, is_at_end };
-                    let mut turn = self.budget.records.try_turn(&user.owner, size);
-                    if turn.is_none() {
+                    let wanted = Demand { reader: self.number, size, is_at_end };
+                    let mut admission = self.budget.records.try_admission(&user.owner, size);
+                    if admission.is_none() {
                         // Nothing waits for a share while it holds a part of that share.
                         state.on(Event::MemoryWanted);
-                        turn = Box::pin(self.take_turn(wanted, &user.owner)).await;
-                        claim = Some(wanted);
+                        admission = Box::pin(self.await_admission(wanted, &user.owner)).await;
+                        demand = Some(wanted);
                     }
-                    state.on(Event::Admitted(turn));
+                    state.on(Event::Admitted(admission));
                 }
                 Action::Read(reads) => {
                     let on_outcome = |read, outcome| state.on(Event::Read(read, outcome));
@@ -287,13 +287,17 @@ impl<'a> Consumer<'a> {
                 Action::Respond => break,
             }
         }
-        if let Some(claim) = claim {
-            self.budget.records.correct_turn(claim, state.planner.borrow().response_size());
+        if let Some(demand) = demand {
+            self.budget.records.correct_demand(demand, state.planner.borrow().response_size());
         }
     }
 
-    pub(super) async fn take_turn(&self, claim: Claim<u64>, owner: &Owner) -> Option<Turn> {
-        timeout(TURN_TIMEOUT, self.budget.records.take_turn(claim, owner)).await.ok()
+    pub(super) async fn await_admission(
+        &self,
+        demand: Demand<u64>,
+        owner: &Owner,
+    ) -> Option<Admission> {
+        timeout(ADMISSION_TIMEOUT, self.budget.records.await_admission(demand, owner)).await.ok()
     }
 
     async fn wait(&self, owner: &Owner, until: Instant) {

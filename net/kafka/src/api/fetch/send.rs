@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use ringwood_core::fair_queue::Claim;
+use ringwood_core::fair_queue::Demand;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until};
 
@@ -120,13 +120,13 @@ impl Consumer<'_> {
     ) -> io::Result<usize> {
         let first_size = reply.released(0).first().map(|piece| piece.len());
         let size = first_size.expect("only a released piece stops a reply");
-        let claim = Claim { reader: self.number, size, is_at_end: false };
-        let turn = self.budget.records.take_turn(claim, &user.owner).await;
-        memory.merge(turn.charge);
-        let mut pieces = reply.released(size_max.min(turn.allowance));
+        let demand = Demand { reader: self.number, size, is_at_end: false };
+        let admission = self.budget.records.await_admission(demand, &user.owner).await;
+        memory.merge(admission.charge);
+        let mut pieces = reply.released(size_max.min(admission.allowance));
         let size = pieces.iter().map(|piece| piece.len()).sum();
         memory.set(size);
-        self.budget.records.correct_turn(claim, size);
+        self.budget.records.correct_demand(demand, size);
 
         let mut pages = Pages::default();
         for at in 0..pieces.len() {

@@ -58,7 +58,7 @@ fn a_monitor_follows_commits_past_the_records_of_transactions_and_a_trim() {
     both.topics.extend(fetch("t", &[0], 100).topics);
     let topics = monitor.call(12, &both).responses;
     let counts = topics.iter().map(|it| (it.topic.as_str(), records(&it.partitions[0]).len()));
-    assert_eq!(Vec::from_iter(counts), [("t", 1), (TOPIC, 0)]);
+    assert_eq!(Vec::from_iter(counts), [(TOPIC, 0), ("t", 1)]);
 
     brokers.fleet.run(&format!("log trim __kafka_groups --before {}", next / 32));
     assert_eq!(read(&mut monitor, 0), (vec![("g".into(), 2)], end));

@@ -19,7 +19,7 @@ use super::{Action, History, Reach, Read, Unresolved};
 use crate::api::fetch::READ_SIZE_MAX;
 use crate::api::fetch::pieces::{Keep, Pieces};
 use crate::api::fetch::session::{Partition, Resolution, Session};
-use crate::budget::{Charge, Owner, Pool, Turn};
+use crate::budget::{Admission, Charge, Owner, Pool};
 use crate::cluster::found::{Found, Offsets};
 use crate::cluster::racks::Replica;
 use crate::wire::Code;
@@ -117,10 +117,10 @@ enum Filled {
 
 /// Whether the response may take records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(super) enum Allowance {
     /// It has not asked for memory since it began, or since its last wait.
     None,
-    /// Its turn allows it this many further bytes.
+    /// Its admission allows it this many further bytes.
     Granted(usize),
     Refused,
 }
@@ -148,7 +148,7 @@ pub(super) struct Draft {
     pub(super) size: usize,
     /// What the response's limit leaves. As in Kafka, a partition that is cut uses up its whole limit.
     room: usize,
-    pub(super) admission: Admission,
+    pub(super) allowance: Allowance,
     /// The most that the reads in flight return.
     pub(super) reading_size: usize,
     /// It covers the records, the reads in flight and the pages without a charge of their own.
@@ -178,7 +178,7 @@ impl Draft {
             awaited_count: 0,
             size: 0,
             room: request.size_max.min(RESPONSE_SIZE_MAX),
-            admission: Admission::None,
+            allowance: Allowance::None,
             reading_size: 0,
             memory,
             held_since: None,
@@ -201,9 +201,9 @@ impl Draft {
 
     /// The memory that the response may still take.
     pub(super) fn allowance(&self) -> usize {
-        match self.admission {
-            Admission::Granted(size) => size,
-            Admission::None | Admission::Refused => 0,
+        match self.allowance {
+            Allowance::Granted(size) => size,
+            Allowance::None | Allowance::Refused => 0,
         }
     }
 
@@ -214,7 +214,7 @@ impl Draft {
 
     /// Whether its next batch may exceed the limits.
     pub(super) fn needs_one(&self) -> bool {
-        self.size == 0 && matches!(self.admission, Admission::Granted(_))
+        self.size == 0 && matches!(self.allowance, Allowance::Granted(_))
     }
 
     /// Adds an entry, which has the last place.
@@ -343,13 +343,13 @@ impl Draft {
         }
     }
 
-    pub(super) fn on_admitted(&mut self, turn: Option<Turn>) {
-        self.admission = match turn {
-            Some(Turn { charge, allowance }) => {
+    pub(super) fn on_admitted(&mut self, admission: Option<Admission>) {
+        self.allowance = match admission {
+            Some(Admission { charge, allowance }) => {
                 self.memory.merge(charge);
-                Admission::Granted(allowance)
+                Allowance::Granted(allowance)
             }
-            None => Admission::Refused,
+            None => Allowance::Refused,
         };
     }
 
@@ -393,7 +393,7 @@ impl Draft {
         if self.is_complete(now) {
             return Action::Respond;
         }
-        self.admission = Admission::None;
+        self.allowance = Allowance::None;
         Action::Wait(self.resume_at.map_or(self.deadline, |at| at.min(self.deadline)))
     }
 
@@ -401,7 +401,7 @@ impl Draft {
         assert!(!reads.is_empty(), "an entry stays open only for a read");
         assert_eq!(self.reading_size, 0, "a round ends before the next begins");
         self.reading_size = reads.iter().map(Read::memory_size).sum();
-        let is_admitted = matches!(self.admission, Admission::Granted(_));
+        let is_admitted = matches!(self.allowance, Allowance::Granted(_));
         assert!(self.reading_size == 0 || is_admitted, "memory is granted before it is used");
         self.awaited_count = reads.len();
         Action::Read(reads)
@@ -412,9 +412,9 @@ impl Draft {
         Action::Admit { size, is_at_end }
     }
 
-    /// A response needs a turn once it knows of records.
+    /// A response needs an admission once it knows of records.
     fn ask_for_memory(&mut self, session: &Session, history: &History) -> Option<Action> {
-        if self.admission != Admission::None {
+        if self.allowance != Allowance::None {
             return None;
         }
         let mut size = 0;
@@ -544,7 +544,7 @@ impl Draft {
 
     fn use_room(&mut self, size: usize) {
         self.room = self.room.saturating_sub(size);
-        if let Admission::Granted(granted) = &mut self.admission {
+        if let Allowance::Granted(granted) = &mut self.allowance {
             *granted = granted.saturating_sub(size);
         }
     }

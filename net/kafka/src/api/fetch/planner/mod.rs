@@ -26,7 +26,7 @@ pub(super) use self::finish::Finished;
 use super::pieces::Keep;
 use super::session::{Partition, Resolution, Session};
 use super::{HOLD_TIME, Target};
-use crate::budget::{Charge, Pool, Turn};
+use crate::budget::{Admission, Charge, Pool};
 use crate::cluster::found::{Found, Offsets};
 use crate::cluster::tails::News;
 use crate::wire::Code;
@@ -84,7 +84,7 @@ pub(super) enum Action {
     Resolve(Vec<Unresolved>),
     /// Watch these partitions from these offsets on, and answer each with [`Event::Watched`].
     Watch(Vec<(usize, Rc<Target>, Offsets)>),
-    /// Wait in line for this much memory, and answer with [`Event::Admitted`].
+    /// Wait in the queue for this much memory, and answer with [`Event::Admitted`].
     Admit { size: usize, is_at_end: bool },
     /// Make these reads together, and answer each with [`Event::Read`].
     Read(Vec<Read>),
@@ -101,7 +101,7 @@ pub(super) enum Event {
     /// With the watch, which ends when the planner drops it, and the offsets that its tail has reached.
     Watched(usize, Rc<dyn Any>, Offsets),
     /// `None` if the wait has timed out. The response then takes no records.
-    Admitted(Option<Turn>),
+    Admitted(Option<Admission>),
     Read(Read, Outcome),
     News(usize, News),
     /// Others wait for memory, or this consumer is about to.
@@ -220,7 +220,7 @@ impl Planner {
                 let first = offsets.first.max(partition.offsets.and_then(|known| known.first));
                 self.on_offsets(number, Offsets { first, ..offsets }, None);
             }
-            Event::Admitted(turn) => self.answered().on_admitted(turn),
+            Event::Admitted(admission) => self.answered().on_admitted(admission),
             Event::Read(read, outcome) => self.on_read(now, &read, outcome),
             Event::News(number, News::Offsets(offsets, page)) => {
                 self.on_offsets(number, offsets, page);

@@ -209,14 +209,15 @@ impl World {
                 }
             }
             Action::Admit { size, .. } => {
-                let turn = self.records.try_turn(&Owner::Anonymous, size);
+                let admission = self.records.try_admission(&Owner::Anonymous, size);
                 let Consumer { planner, asked, .. } = &mut self.consumers[at];
-                if turn.is_none() {
+                if admission.is_none() {
                     planner.on(self.now, Event::MemoryWanted);
                 }
-                let is_short = turn.as_ref().is_none_or(|turn| turn.allowance < 4 << 20);
+                let is_short =
+                    admission.as_ref().is_none_or(|admission| admission.allowance < 4 << 20);
                 asked.as_mut().unwrap().is_hindered |= is_short;
-                planner.on(self.now, Event::Admitted(turn));
+                planner.on(self.now, Event::Admitted(admission));
             }
             Action::Read(reads) => self.consumers[at].phase = Phase::Reading(reads),
             Action::Wait(until) => {
