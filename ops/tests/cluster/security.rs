@@ -14,6 +14,7 @@ mod nodes;
 mod oauth;
 mod revocation;
 mod stale_nodes;
+mod stalled;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
