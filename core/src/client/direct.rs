@@ -39,8 +39,6 @@ pub struct Options {
     pub extra_time: Nanos,
     /// Set if the records are appended for a Kafka producer.
     pub relay: Option<Relay>,
-    /// With `relay`: the term in which the client's own node has last been seen to lead the log, or 0.
-    pub own_term: Term,
 }
 
 #[derive(Debug, Default)]

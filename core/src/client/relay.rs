@@ -25,7 +25,7 @@ use std::ops::Range;
 pub use self::presence::{Admission, Margins, OwnLeadership, Presence};
 use super::{Message, StoredMessage};
 use crate::bugs::{self, Bug};
-use crate::id::{GroupId, Nanos};
+use crate::id::{GroupId, Nanos, Term};
 
 /// No producer is assumed to give up on a request sooner. A wait for the network adds the distance between the
 /// nodes. A pause of this process is measured locally, so its threshold does not.
@@ -40,9 +40,10 @@ pub const RETRY_TIME_MIN: Nanos = Nanos::from_millis(100);
 pub enum Reach {
     /// Its producer waits for it.
     AnyLeader,
-    /// Its producer may have left unnoticed. It goes to another node only after a probe, and waits until then.
+    /// Its producer may have left unnoticed. It goes to another leader only after a probe, and waits until then.
     Unconfirmed,
-    /// Its producer has left. As in Kafka, it is stored only if the listener's own node leads.
+    /// Its producer has left. As in Kafka, it is stored only by the leader that has read it: the listener's own
+    /// node, in the same term. A later leader may have stored the producer's later records.
     OwnNode,
     /// It is not sent again.
     Nowhere,
@@ -57,6 +58,8 @@ pub struct Relay {
     pub expects_reply: bool,
     /// When the producer was last known to be connected. A pause of this process after that time calls for a probe.
     pub heard_at: Nanos,
+    /// The term in which the listener's own node led the log when the batch was admitted; 0 if it did not lead.
+    pub own_term: Term,
     /// Where the append may be sent.
     pub reach: Reach,
 }

@@ -19,14 +19,14 @@ impl Client {
         options: Options,
         effects: &mut Effects,
     ) {
-        let Options { mut conditions, sequencing, extra_time, relay, own_term } = options;
+        let Options { mut conditions, sequencing, extra_time, relay } = options;
         conditions.is_large = records.is_large();
         let mut waiting = Waiting { token, since, until, records, conditions, extra_time, relay };
         let stops_on_failure = self.stops_on_failure;
         if let Some(relay) = &mut waiting.relay {
             self.notice_pause(now);
             relay.on_pause(self.resumed_at());
-            self.log(group).on_relayed(relay, own_term);
+            self.log(group).on_relayed(relay);
         }
         let log = self.log(group);
         log.producer.stops_on_failure = stops_on_failure;

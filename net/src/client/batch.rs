@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringwood_core::client::relay::{PRODUCER_TIMEOUT_MIN, Relay, SenderEvent};
 use ringwood_core::client::{Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
-use ringwood_core::id::{Nanos, Term};
+use ringwood_core::id::Nanos;
 
 use super::queue::{Command, Content, LogQueue};
 use super::{AppendError, Client, Message, Outcome, Pending};
@@ -58,11 +58,10 @@ impl Batch {
         self
     }
 
-    /// The batch is appended for a Kafka producer. The client's own node leads in `own_term`, unless that is 0.
+    /// The batch is appended for a Kafka producer.
     #[doc(hidden)]
-    pub fn relayed(mut self, relay: Relay, own_term: Term) -> Self {
+    pub fn relayed(mut self, relay: Relay) -> Self {
         self.options.relay = Some(relay);
-        self.options.own_term = own_term;
         self
     }
 

@@ -27,8 +27,8 @@ impl Log {
     }
 
     /// Takes a relayed append that is being submitted.
-    pub(in crate::client) fn on_relayed(&mut self, relay: &Relay, own_term: Term) {
-        self.relayed.own_term = self.relayed.own_term.max(own_term);
+    pub(in crate::client) fn on_relayed(&mut self, relay: &Relay) {
+        self.relayed.own_term = self.relayed.own_term.max(relay.own_term);
         self.relayed.has_narrowed |= relay.reach != Reach::AnyLeader;
     }
 
@@ -70,16 +70,22 @@ impl Log {
         if self.relayed.held_until.is_some_and(|until| until <= now) {
             self.change_relays(Relay::on_probe_overdue);
         }
-        let is_forwarded = leader.is_some() && leader != own_node;
+        let term = self.route.term();
+        let has_other_leader = |waiting: &Waiting| {
+            let own_term = waiting.relay.map_or(Term(0), |relay| relay.own_term);
+            own_term == Term(0) || own_term < term || leader.is_some() && leader != own_node
+        };
         let is_barred = |waiting: &Waiting| match reach_of(waiting) {
             Reach::AnyLeader | Reach::Unconfirmed => false,
-            Reach::OwnNode => is_forwarded,
+            Reach::OwnNode => has_other_leader(waiting),
             Reach::Nowhere => true,
         };
         self.producer.end_barred(is_barred, cx.effects);
         self.direct.end_barred(is_barred, cx.effects);
-        let awaits_probe = self.submissions().any(|it| reach_of(it.waiting) == Reach::Unconfirmed);
-        if is_forwarded && awaits_probe {
+        let awaits_probe = |waiting: &Waiting| {
+            reach_of(waiting) == Reach::Unconfirmed && has_other_leader(waiting)
+        };
+        if leader.is_some() && self.submissions().any(|it| awaits_probe(it.waiting)) {
             self.relayed.held_until.get_or_insert(now.after(HOLD_TIME_MAX));
         } else {
             self.relayed.held_until = None;

@@ -21,7 +21,13 @@ fn an_event_changes_only_the_appends_of_its_sender_and_log() {
         (true, Reach::OwnNode, SenderEvent::Failed { sender: 8, group: log }, Reach::OwnNode),
         (true, Reach::OwnNode, SenderEvent::Failed { sender: 7, group: other_log }, Reach::OwnNode),
     ] {
-        let mut relay = Relay { sender: 7, expects_reply, heard_at: Nanos(0), reach: before };
+        let mut relay = Relay {
+            sender: 7,
+            expects_reply,
+            heard_at: Nanos(0),
+            own_term: Term(0),
+            reach: before,
+        };
         relay.apply(log, event);
         assert_eq!(relay.reach, after, "{expects_reply} {before:?} {event:?}");
     }
@@ -96,7 +102,13 @@ fn a_pause_calls_for_a_probe_only_if_the_producer_may_have_given_up() {
         (false, 0, Reach::AnyLeader, Reach::AnyLeader, Reach::AnyLeader),
         (true, 0, Reach::Nowhere, Reach::Nowhere, Reach::Nowhere),
     ] {
-        let mut relay = Relay { sender: 7, expects_reply, heard_at: ms(heard_at), reach: before };
+        let mut relay = Relay {
+            sender: 7,
+            expects_reply,
+            heard_at: ms(heard_at),
+            own_term: Term(0),
+            reach: before,
+        };
         relay.on_pause(ms(5_000));
         assert_eq!(relay.reach, after_pause, "{relay:?}");
         relay.on_probe_overdue();

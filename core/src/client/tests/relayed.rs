@@ -17,20 +17,21 @@ impl Harness {
     }
 
     /// The token is also the sender.
-    fn relay_with(&mut self, token: u64, change: impl FnOnce(&mut Relay, &mut Term)) {
+    fn relay_with(&mut self, token: u64, change: impl FnOnce(&mut Relay)) {
         let now = self.now;
+        let own_term = if self.client.session.preferred == Some(A) { Term(1) } else { Term(0) };
+        let reach = Reach::AnyLeader;
         let mut relay =
-            Relay { sender: token, expects_reply: true, heard_at: now, reach: Reach::AnyLeader };
-        let mut own_term = Term(0);
-        change(&mut relay, &mut own_term);
-        let options = Options { relay: Some(relay), own_term, ..Options::default() };
+            Relay { sender: token, expects_reply: true, heard_at: now, own_term, reach };
+        change(&mut relay);
+        let options = Options { relay: Some(relay), ..Options::default() };
         let records = Records::one(Bytes::from(token.to_string())).unwrap();
         self.client.submit(now, GROUP, (token, now, now), records, options, &mut self.effects);
         self.drain();
     }
 
     fn relay(&mut self, token: u64) {
-        self.relay_with(token, |_, _| {});
+        self.relay_with(token, |_| {});
     }
 
     fn tell(&mut self, event: SenderEvent, silence_max: Nanos) {
@@ -43,7 +44,7 @@ impl Harness {
 fn the_batch_of_a_closed_connection_is_stored_only_by_the_own_node() {
     for (own_node, is_sent) in [(A, true), (C, false)] {
         let (mut harness, _) = Harness::listener(own_node);
-        harness.relay_with(1, |relay, _| relay.reach = Reach::OwnNode);
+        harness.relay_with(1, |relay| relay.reach = Reach::OwnNode);
         assert_eq!(harness.sent.len(), usize::from(is_sent));
         assert_eq!(harness.outcome_of(1), if is_sent { None } else { NOT_FORWARDED });
     }
@@ -52,9 +53,26 @@ fn the_batch_of_a_closed_connection_is_stored_only_by_the_own_node() {
 #[test]
 fn an_election_that_the_route_has_missed_does_not_bar_the_own_node() {
     let (mut harness, _) = Harness::listener(B);
-    harness.relay_with(1, |relay, own_term| (relay.reach, *own_term) = (Reach::OwnNode, Term(2)));
+    harness.relay_with(1, |relay| (relay.reach, relay.own_term) = (Reach::OwnNode, Term(2)));
     harness.fail_over_to_b();
     assert_eq!(harness.outcome_of(1), None);
+}
+
+#[test]
+fn a_batch_whose_producer_has_left_is_not_stored_by_the_own_node_after_an_election() {
+    for has_left in [true, false] {
+        let (mut harness, a) = Harness::listener(B);
+        harness.relay(1);
+        let (_, append) = harness.take_append();
+        harness.reply(a, &refused(append.request, Reason::NotLeader, 2, Some(B)));
+        if has_left {
+            harness.tell(SenderEvent::Closed { sender: 1 }, SILENCE_MAX);
+            assert_eq!(harness.outcome_of(1), NOT_FORWARDED);
+        } else {
+            harness.fail_over_to_b();
+            assert_eq!(harness.take_append().1.record_count, 1);
+        }
+    }
 }
 
 #[test]
@@ -134,12 +152,12 @@ fn after_pause(own_node: NodeId) -> Harness {
     let before_pause = harness.now;
     // Idle time is no pause.
     harness.pass(ms(3_000));
-    harness.relay_with(1, |relay, _| relay.heard_at = before_pause);
+    harness.relay_with(1, |relay| relay.heard_at = before_pause);
     let (_, append) = harness.take_append();
 
     harness.now = harness.now.after(ms(1_300));
     harness.reply(a, &refused(append.request, Reason::Overloaded, 1, None));
-    harness.relay_with(2, |relay, _| relay.heard_at = before_pause);
+    harness.relay_with(2, |relay| relay.heard_at = before_pause);
     harness.relay(3);
     harness.pass(ms(10));
     harness
@@ -174,6 +192,6 @@ fn a_pause_does_not_concern_a_producer_that_expects_no_reply() {
     let (mut harness, _) = Harness::listener(C);
     let before_pause = harness.now;
     harness.now = harness.now.after(ms(1_300));
-    harness.relay_with(1, |relay, _| (relay.heard_at, relay.expects_reply) = (before_pause, false));
+    harness.relay_with(1, |relay| (relay.heard_at, relay.expects_reply) = (before_pause, false));
     assert_eq!(harness.take_append().1.record_count, 1);
 }

@@ -18,7 +18,6 @@ use futures_util::future::{Either, join_all};
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use ringwood_core::client::relay::{OwnLeadership, RefusedReuse, Relay};
-use ringwood_core::id::Term;
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
 use ringwood_net::client::AppendError;
@@ -259,7 +258,7 @@ impl<'a, O: Origin> Producer<'a, O> {
             let relay = self.origin.relay(self.expects_reply, leadership).await;
             // The grant may have been revoked during the wait.
             may_write()?;
-            Ok((position, relay, leadership.map_or(Term(0), |own| own.term)))
+            Ok((position, relay))
         };
         let admitted = {
             let admit = pin!(admit);
@@ -276,7 +275,7 @@ impl<'a, O: Origin> Producer<'a, O> {
         if let (Err(_), Some((stream, producer))) = (&admitted, &stream) {
             stream.on_refusal(*producer);
         }
-        let (position, relay, own_term) = admitted?;
+        let (position, relay) = admitted?;
 
         rules.check_size(size)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
@@ -287,7 +286,7 @@ impl<'a, O: Origin> Producer<'a, O> {
             check(self.budget, level, &batch, *rules, now, &mut charge).await?;
         charge.set(size.saturating_sub(covered_size));
         append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
-        append = append.relayed(relay, own_term);
+        append = append.relayed(relay);
         let must_start_at_0 = is_transactional && self.renews_epochs;
         if let Some((producer, position)) = batch.producer().zip(position) {
             append = append.sequenced(producer.id, producer.epoch, position.sequence);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ringwood_core::client::relay::{
     Admission, Margins, OwnLeadership, Presence, RETRY_TIME_MIN, Reach, Relay, SenderEvent,
 };
-use ringwood_core::id::Nanos;
+use ringwood_core::id::{Nanos, Term};
 use ringwood_net::clock;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
@@ -177,7 +177,8 @@ impl Origin for Prober<'_, '_, '_> {
     async fn relay(&self, expects_reply: bool, leadership: Option<OwnLeadership>) -> Relay {
         let reach = if expects_reply { self.reach(leadership).await } else { Reach::AnyLeader };
         let heard_at = self.sender.presence.borrow().heard_at();
-        Relay { sender: self.sender.number, expects_reply, heard_at, reach }
+        let own_term = leadership.map_or(Term(0), |own| own.term);
+        Relay { sender: self.sender.number, expects_reply, heard_at, own_term, reach }
     }
 }
 

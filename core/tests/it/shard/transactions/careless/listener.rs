@@ -107,11 +107,9 @@ impl World {
         let connection = &mut self.connections[number];
         let listener = &mut self.listeners[connection.node];
         let heard_at = connection.presence.heard_at();
-        let mut options = Options {
-            relay: Some(Relay { sender: number as u64, expects_reply: true, heard_at, reach }),
-            own_term: listener.leadership.map_or(Term(0), |own| own.term),
-            ..Options::default()
-        };
+        let own_term = listener.leadership.map_or(Term(0), |own| own.term);
+        let relay = Relay { sender: number as u64, expects_reply: true, heard_at, own_term, reach };
+        let mut options = Options { relay: Some(relay), ..Options::default() };
         options.conditions.is_batch = true;
         if let Some(epoch) = request.epoch {
             let producer = request.values[0].producer.into();
