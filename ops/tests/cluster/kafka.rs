@@ -6,6 +6,7 @@ pub(crate) mod clients;
 mod commands;
 mod compaction;
 mod defaults;
+mod differential;
 mod fetch;
 mod groups;
 mod isolation;
