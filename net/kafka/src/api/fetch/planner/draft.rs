@@ -85,8 +85,8 @@ impl Entry {
             self.is_exhausted = match read.reach {
                 // A read also stops at the end of a kept log, a segment or a run of cached blocks.
                 Reach::Limit => !page.has_records() || 2 * page.stored_size > read.size,
-                Reach::Estimate => false,
-                Reach::Other => !page.has_records(),
+                Reach::Estimate | Reach::Room => false,
+                Reach::ReadSize => !page.has_records(),
             };
         }
     }
@@ -525,7 +525,7 @@ impl Draft {
         }
         let target = Rc::clone(partition.target().expect("an open entry has a log"));
         let from = partition.next;
-        let reach = Reach::Other;
+        let reach = Reach::ReadSize;
         self.read(vec![Read {
             number,
             target,

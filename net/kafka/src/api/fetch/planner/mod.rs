@@ -66,8 +66,10 @@ enum Reach {
     Limit,
     /// An estimate of the records up to the log's end.
     Estimate,
-    /// The room that other reads may need, or the most that one read returns.
-    Other,
+    /// An estimate of the room that earlier partitions and its own pages will leave.
+    Room,
+    /// The most that one read returns.
+    ReadSize,
 }
 
 #[derive(Debug)]

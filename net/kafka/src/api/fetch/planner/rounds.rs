@@ -79,7 +79,8 @@ impl Draft {
         let reads = open.filter_map(|entry| round.plan(entry, &session[entry.number]));
         let reads = Vec::from_iter(reads.take(READ_COUNT_MAX));
         let size: usize = reads.iter().map(|read| read.size).sum();
-        assert!(size <= self.room().max(1), "the reads ask for no more than fits");
+        // The read for the first batch asks for at least a byte.
+        assert!(size <= self.room() + 1, "the reads ask for no more than fits");
         reads
     }
 }
@@ -93,7 +94,7 @@ impl Round<'_> {
             size: 0,
             is_strict: true,
             joins_fragments: false,
-            reach: Reach::Other,
+            reach: Reach::Room,
         };
         if !is_redirected(partition) {
             self.size(&mut read, entry, partition);
@@ -128,7 +129,9 @@ impl Round<'_> {
         read.size = expected.min(READ_SIZE_MAX).max(usize::from(is_first));
         if expected < wanted {
             read.reach = Reach::Estimate;
-        } else if wanted <= READ_SIZE_MAX && (limit == own_limit || self.is_front) {
+        } else if wanted > READ_SIZE_MAX {
+            read.reach = Reach::ReadSize;
+        } else if held_size == 0 && (limit == own_limit || self.is_front) {
             read.reach = Reach::Limit;
         }
         // Decoded records take about as much again.

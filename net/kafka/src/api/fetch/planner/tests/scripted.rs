@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ringwood_core::client::Isolation;
+
 use super::world::{Phase, World, request};
 use crate::api::fetch::planner::Event;
 use crate::api::fetch::reply::Shed;
@@ -75,11 +77,8 @@ fn a_replay_reads_each_block_once_whatever_its_limits() {
         [(1, MIB), (700, MIB), (8_000, 20_000), (MIB, 9_000), (MIB, MIB)]
     {
         let mut world = world(6, 40);
-        let stored_size: usize = world
-            .logs
-            .iter()
-            .map(|log| log.size_from(0, ringwood_core::client::Isolation::None))
-            .sum();
+        let stored_size: usize =
+            world.logs.iter().map(|log| log.size_from(0, Isolation::None)).sum();
         let mut offsets = vec![0; 6];
         while offsets != ends(&world) {
             let received = world.fetch(0, request(&offsets, partition_size_max, size_max));
@@ -175,4 +174,16 @@ fn a_response_with_enough_records_does_not_chase_a_busy_log() {
         append(&mut world, 0);
     }
     assert_eq!(world.counts.reads - count_before, 1);
+}
+
+#[test]
+fn an_estimate_does_not_keep_out_records_that_fit() {
+    let size: usize = world(3, 1).logs.iter().map(|log| log.size_from(0, Isolation::None)).sum();
+    for size_max in (size..12 * size).step_by(97) {
+        let mut world = world(3, 1);
+        world.fetch(0, request(&[0], MIB, MIB));
+        let mut offsets = vec![0; 3];
+        advance(&mut offsets, &world.fetch(0, request(&[0; 3], MIB, size_max)));
+        assert_eq!(offsets, ends(&world), "{size_max}");
+    }
 }

@@ -50,7 +50,7 @@ struct Client {
 impl Client {
     fn new(world: &mut World, habit: Habit) -> Self {
         let rng = &mut world.rng;
-        let mut size = || [1, 300, 3_000, 1 << 20, 50 << 20][rng.usize(..5)];
+        let mut size = || [0, 1, 300, 3_000, 1 << 20, 50 << 20][rng.usize(..6)];
         let (size_max, partition_size_max) = (size().max(size()), size());
         let template = Fetch {
             wait: Duration::from_millis([0, 20, 20, 900][rng.usize(..4)]),
@@ -74,7 +74,8 @@ impl Client {
     }
 
     fn seek(&mut self, index: i32, offset: i64) {
-        let size_max = self.partition_size_max;
+        let size_max =
+            if index == 2 { self.partition_size_max / 3_000 } else { self.partition_size_max };
         self.positions
             .insert(index, Position { leader_epoch: -1, offset, fetched_epoch: -1, size_max });
     }
