@@ -43,7 +43,7 @@ pub enum Reach {
     /// Its producer may have left unnoticed. It goes to another leader only after a probe, and waits until then.
     Unconfirmed,
     /// Its producer has left. As in Kafka, it is stored only by the leader that has read it: the listener's own
-    /// node, in the same term. A later leader may have stored the producer's later records.
+    /// node, in the same term, and before the producer could have given up. Otherwise its later records may be stored.
     OwnNode,
     /// It is not sent again.
     Nowhere,
@@ -60,6 +60,8 @@ pub struct Relay {
     pub heard_at: Nanos,
     /// The term in which the listener's own node led the log when the batch was admitted; 0 if it did not lead.
     pub own_term: Term,
+    /// The shortest time in which its producer gives up, with the distance between the nodes.
+    pub timeout: Nanos,
     /// Where the append may be sent.
     pub reach: Reach,
 }

@@ -75,9 +75,12 @@ impl Log {
             let own_term = waiting.relay.map_or(Term(0), |relay| relay.own_term);
             own_term == Term(0) || own_term < term || leader.is_some() && leader != own_node
         };
+        let has_timed_out = |waiting: &Waiting| {
+            waiting.relay.is_some_and(|relay| now.since(waiting.since) > relay.timeout)
+        };
         let is_barred = |waiting: &Waiting| match reach_of(waiting) {
             Reach::AnyLeader | Reach::Unconfirmed => false,
-            Reach::OwnNode => has_other_leader(waiting),
+            Reach::OwnNode => has_other_leader(waiting) || has_timed_out(waiting),
             Reach::Nowhere => true,
         };
         self.producer.end_barred(is_barred, cx.effects);

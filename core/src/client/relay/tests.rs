@@ -26,6 +26,7 @@ fn an_event_changes_only_the_appends_of_its_sender_and_log() {
             expects_reply,
             heard_at: Nanos(0),
             own_term: Term(0),
+            timeout: PRODUCER_TIMEOUT_MIN,
             reach: before,
         };
         relay.apply(log, event);
@@ -107,6 +108,7 @@ fn a_pause_calls_for_a_probe_only_if_the_producer_may_have_given_up() {
             expects_reply,
             heard_at: ms(heard_at),
             own_term: Term(0),
+            timeout: PRODUCER_TIMEOUT_MIN,
             reach: before,
         };
         relay.on_pause(ms(5_000));

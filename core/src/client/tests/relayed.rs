@@ -21,8 +21,14 @@ impl Harness {
         let now = self.now;
         let own_term = if self.client.session.preferred == Some(A) { Term(1) } else { Term(0) };
         let reach = Reach::AnyLeader;
-        let mut relay =
-            Relay { sender: token, expects_reply: true, heard_at: now, own_term, reach };
+        let mut relay = Relay {
+            sender: token,
+            expects_reply: true,
+            heard_at: now,
+            own_term,
+            timeout: SILENCE_MAX,
+            reach,
+        };
         change(&mut relay);
         let options = Options { relay: Some(relay), ..Options::default() };
         let records = Records::one(Bytes::from(token.to_string())).unwrap();
@@ -72,6 +78,26 @@ fn a_batch_whose_producer_has_left_is_not_stored_by_the_own_node_after_an_electi
             harness.fail_over_to_b();
             assert_eq!(harness.take_append().1.record_count, 1);
         }
+    }
+}
+
+#[test]
+fn the_own_leader_gets_a_departed_producers_batch_only_within_the_producers_timeout() {
+    for (waited, has_left, is_sent) in
+        [(100, true, true), (1_100, true, false), (1_100, false, true)]
+    {
+        let (mut harness, a) = Harness::listener(A);
+        harness.relay(1);
+        let (_, append) = harness.take_append();
+        // An idle client wakes often, so this is no pause.
+        (0..waited / 100).for_each(|_| harness.pass(ms(100)));
+        harness.sent.clear();
+        if has_left {
+            harness.tell(SenderEvent::Closed { sender: 1 }, SILENCE_MAX);
+        }
+        harness.reply(a, &refused(append.request, Reason::Overloaded, 1, None));
+        harness.pass(ms(100));
+        assert_eq!(harness.outcome_of(1).is_none(), is_sent, "{waited} {has_left}");
     }
 }
 

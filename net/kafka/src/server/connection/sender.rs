@@ -178,7 +178,8 @@ impl Origin for Prober<'_, '_, '_> {
         let reach = if expects_reply { self.reach(leadership).await } else { Reach::AnyLeader };
         let heard_at = self.sender.presence.borrow().heard_at();
         let own_term = leadership.map_or(Term(0), |own| own.term);
-        Relay { sender: self.sender.number, expects_reply, heard_at, own_term, reach }
+        let timeout = self.sender.broker.cluster.client().producer_timeout();
+        Relay { sender: self.sender.number, expects_reply, heard_at, own_term, timeout, reach }
     }
 }
 

@@ -108,7 +108,14 @@ impl World {
         let listener = &mut self.listeners[connection.node];
         let heard_at = connection.presence.heard_at();
         let own_term = listener.leadership.map_or(Term(0), |own| own.term);
-        let relay = Relay { sender: number as u64, expects_reply: true, heard_at, own_term, reach };
+        let relay = Relay {
+            sender: number as u64,
+            expects_reply: true,
+            heard_at,
+            own_term,
+            timeout: PRODUCER_TIMEOUT_MIN,
+            reach,
+        };
         let mut options = Options { relay: Some(relay), ..Options::default() };
         options.conditions.is_batch = true;
         if let Some(epoch) = request.epoch {
