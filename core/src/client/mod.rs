@@ -372,6 +372,7 @@ impl Client {
             && at <= now
         {
             self.drive(now, group, effects);
+            self.drop_idle_timers();
         }
         if !self.surveys.is_empty() {
             self.drive_surveys(now, effects);
@@ -497,6 +498,21 @@ impl Client {
             {
                 self.timers.pop();
             }
+        }
+    }
+
+    /// A log keeps its timer after its last reply, so that a further request need not set one. Once a timer has fired,
+    /// the next ones of idle logs go too. Each would otherwise wake the client for nothing.
+    fn drop_idle_timers(&mut self) {
+        while let Some(&Reverse((at, group))) = self.timers.peek() {
+            let log = self.logs.get_mut(&group).expect("a log with a timer is known");
+            if log.armed == Some(at) {
+                if !log.is_idle() {
+                    return;
+                }
+                log.armed = None;
+            }
+            self.timers.pop();
         }
     }
 

@@ -562,3 +562,21 @@ fn waits_last_while_a_connection_makes_progress() {
     harness.pass(ms(5_001));
     assert!(harness.closed.contains(&a) && harness.fetched[0].is_err());
 }
+
+#[test]
+fn the_timers_of_idle_logs_wake_the_client_once() {
+    let (mut harness, _) = Harness::led();
+    harness.pass(ms(5_000));
+    let request =
+        FetchRequest { from: Offset(0), size_max: 1, wait: Nanos(0), mode: ReadMode::AnyReplica };
+    for token in 0..20 {
+        let group = GroupId(100 + token as u32);
+        harness.input(Input::Fetch { group, token, request });
+        let (connection, fetch) = harness.take_fetch();
+        harness.reply(connection, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
+        harness.now = harness.now.after(ms(1));
+    }
+    harness.now = harness.client.deadline().expect("the logs keep their timers");
+    harness.input(Input::Tick);
+    assert_eq!(harness.client.deadline(), None);
+}
