@@ -209,22 +209,27 @@ pub(crate) fn append_kept(
     next
 }
 
-/// Finds the bytes of a large part that its encoding has unchanged: a stored batch after its leader epoch, or the value
-/// of a single record. Returns them between the bytes that precede and follow them.
-pub(crate) fn split_bulk<'a>(
-    part: &'a Part,
-    encoded: &'a Slices,
-) -> Option<(&'a [u8], &'a [u8], &'a [u8])> {
+/// The encoding of a large part, in order.
+pub(crate) struct Split<'a> {
+    pub(crate) head: &'a [u8],
+    /// The part's own bytes: a stored batch after its leader epoch, or the value of a single record.
+    pub(crate) bulk: &'a [u8],
+    pub(crate) tail: &'a [u8],
+}
+
+/// `None` if the encoding is empty, or has changed most of the part's bytes.
+pub(crate) fn split_bulk<'a>(part: &'a Part, encoded: &'a Slices) -> Option<Split<'a>> {
     match part {
         Part::Batch { batch, .. } if encoded.shared_size() > 0 => {
-            Some((&encoded.copied, &batch.bytes()[MAGIC_AT..], &[]))
+            Some(Split { head: &encoded.copied, bulk: &batch.bytes()[MAGIC_AT..], tail: &[] })
         }
         Part::Messages(messages) if messages.len() == 1 && encoded.len() > 0 => {
             let fields = fields_of(0, &messages[0].message);
             let value = fields.value.filter(|value| !value.is_empty())?;
             let (header_count, headers_size) = measure_headers(fields.headers);
             let end = encoded.copied.len() - headers_size - varint_size(header_count);
-            Some((&encoded.copied[..end - value.len()], value, &encoded.copied[end..]))
+            let head = &encoded.copied[..end - value.len()];
+            Some(Split { head, bulk: value, tail: &encoded.copied[end..] })
         }
         _ => None,
     }

@@ -16,7 +16,7 @@ use ringwood_core::limits::LARGE_FRAGMENT_SIZE;
 
 use super::Target;
 use crate::cluster::found::{Body, Found};
-use crate::wire::batch::{self, Format, Limit};
+use crate::wire::batch::{self, Format, Limit, Split};
 use crate::wire::slices::Slices;
 
 /// A piece of this size takes no further batch.
@@ -229,14 +229,16 @@ impl Pieces {
     ) -> u64 {
         let mut slices = Slices::default();
         let next = encode(&mut slices);
-        let Some((head, bulk, tail)) = batch::split_bulk(part, &slices) else {
+        let whole = body.bytes.as_ptr_range();
+        let split = batch::split_bulk(part, &slices);
+        let Some(Split { head, bulk, tail }) = split.filter(|it| whole.contains(&it.bulk.as_ptr()))
+        else {
             let piece = Piece::new(target, Origin::Records(from..next), slices);
             self.push(Piece { ends_with_encoded: true, ..piece });
             return next;
         };
         self.push(Piece::new(target, Origin::Framing, head.to_vec().into()));
-        let start = bulk.as_ptr().addr().checked_sub(body.bytes.as_ptr().addr());
-        let mut start = start.expect("the part refers to the body");
+        let mut start = bulk.as_ptr().addr() - whole.start.addr();
         let end = start + bulk.len();
         while start < end {
             let number = start / LARGE_FRAGMENT_SIZE;

@@ -178,8 +178,9 @@ impl Session {
         self.id
     }
 
+    /// A partition that has left keeps its place for the next one.
     pub(super) fn memory_size(&self) -> usize {
-        self.memory_size
+        self.memory_size + self.free_numbers.len() * size_of::<Option<Partition>>()
     }
 
     pub(super) fn request_count(&self) -> u64 {
@@ -311,8 +312,8 @@ impl Session {
             if let Some(partition) = &self.partitions[number]
                 && partition.named_in != self.request_count
             {
-                let (topic, index) = (Rc::clone(&partition.topic), partition.index);
-                self.remove(&topic, index);
+                let topic = Rc::clone(&partition.topic);
+                self.remove(&topic, partition.index);
             }
         }
     }

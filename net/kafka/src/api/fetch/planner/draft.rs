@@ -317,7 +317,10 @@ impl Draft {
                 self.queue.push_back(position);
                 self.start(number, partition, true);
             }
-            Some(position) => return self.entries[position].has_offsets = true,
+            Some(position) => {
+                self.entries[position].has_offsets = true;
+                return;
+            }
         }
         // On a busy log, each read would bring news for a further one.
         let is_postponed = partition.unread_count() > 0 && self.size >= self.size_min.max(1);

@@ -4,7 +4,7 @@
 //! [`Planner::on`], until it may finish the response. News of a watched log can arrive at any time.
 //!
 //! The rules are Kafka's. The partitions get their records in order, within their own limits and the response's, and
-//! only the response's first batch may exceed those. Reads only put pages behind a partition's position, as news does,
+//! only the first batch that is taken may exceed those. Reads only put pages behind a partition's position, as news does,
 //! so neither their timing nor their sizes can break a limit.
 
 mod draft;

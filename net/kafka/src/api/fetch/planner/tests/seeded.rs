@@ -51,7 +51,8 @@ impl Client {
     fn new(world: &mut World, habit: Habit) -> Self {
         let rng = &mut world.rng;
         let mut size = || [0, 1, 300, 3_000, 1 << 20, 50 << 20][rng.usize(..6)];
-        let (size_max, partition_size_max) = (size().max(size()), size());
+        let size_max = size().max(size());
+        let partition_size_max = size();
         let template = Fetch {
             wait: Duration::from_millis([0, 20, 20, 900][rng.usize(..4)]),
             size_min: [0, 1, 1, 1, 2_000][rng.usize(..5)],
@@ -285,6 +286,7 @@ fn every_response_matches_the_logs() {
 
 #[test]
 fn the_checks_catch_planted_bugs() {
+    // `every_response_matches_the_logs` runs the same seeds without a bug.
     for bug in [
         Bug::FetchKeepsPagesAfterSeek,
         Bug::FetchIgnoresPosition,

@@ -144,7 +144,8 @@ impl World {
         for tail in self.tails.values_mut().filter(|_| !is_late(&mut self.rng)) {
             while let Some((told_at, news)) = tail.sent.pop_front() {
                 if let News::Offsets(offsets, _) = news {
-                    (tail.offsets, tail.told_at) = (offsets, told_at);
+                    tail.offsets = offsets;
+                    tail.told_at = told_at;
                 }
                 for (watch, consumer, number) in &tail.watches {
                     if watch.strong_count() > 0 {
