@@ -138,7 +138,7 @@ impl Mix {
             disaster: odds(50) && backups,
             recreations: odds(50),
             member_changes: odds(30),
-            outsiders: seed % 2 == 0
+            outsiders: seed.is_multiple_of(2)
                 && bug.is_none()
                 && cluster::binary() == ringwood_testing::current(),
             upgrade: odds(25).then_some(UPGRADED_RELEASES[seed as usize % UPGRADED_RELEASES.len()]),
