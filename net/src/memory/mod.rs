@@ -23,3 +23,16 @@ pub(crate) fn slab_count_max() -> Option<usize> {
 fn read_file(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slabs_leave_half_of_the_mappings_to_the_rest_of_the_process() {
+        let limit = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap();
+        let limit: usize = limit.trim().parse().unwrap();
+        let mapping_count = 2 * slab_count_max().unwrap();
+        assert!((limit / 2 - 2..=limit / 2).contains(&mapping_count), "{mapping_count} of {limit}");
+    }
+}
