@@ -224,14 +224,16 @@ impl Session {
             // A fixed grid makes a story the same at every playback speed.
             let slice = self.latency.0 / SLICES_PER_LATENCY;
             let boundary = Nanos((self.raft.elapsed().0 / slice + 1) * slice);
-            let novel_count = self.raft.novel_count;
             self.clusters().for_each(|it| it.run_until(boundary.min(end)));
+            if boundary > end {
+                break;
+            }
+            let novel_count = self.raft.novel_count;
+            self.clusters().for_each(Watcher::update);
             if self.raft.novel_count > novel_count {
                 self.expect_events(self.round());
             }
-            if boundary <= end {
-                self.follow_story()?;
-            }
+            self.follow_story()?;
         }
         Ok(())
     }

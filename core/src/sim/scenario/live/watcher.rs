@@ -76,7 +76,6 @@ impl Watcher {
 
     pub(super) fn run_until(&mut self, elapsed: Nanos) {
         self.runner.run_for(elapsed.since(self.elapsed()));
-        self.update();
     }
 
     pub(super) fn play(&mut self, command: &Command) -> Result<(), String> {
@@ -129,7 +128,8 @@ impl Watcher {
         });
     }
 
-    fn update(&mut self) {
+    /// Reports the changes since the last call, ordered by kind and not by time.
+    pub(super) fn update(&mut self) {
         for node in 0..self.nodes.len() {
             self.update_node(node);
         }
