@@ -125,18 +125,22 @@ fn a_reply_whose_records_are_cleaned_closes_its_connection_and_the_next_keeps_th
         }
         eventually("the topic is cleaned", || first_offset(&mut raw) == 20 * version);
     };
-    let request = fetch("t", &[0], 1 << 20);
+    let request = fetch("t", &[0], 1 << 20).with_min_bytes(800_000);
     replace(0);
     let (mut closed, size) = broker.stall(&request);
     broker.await_release();
+    // The cleaner trims the old records only after it has shown the new ones. Its second run proves that trim.
     replace(1);
+    replace(2);
+    // The reply reads a piece again whenever its socket takes a few more bytes.
+    broker.await_release();
     assert!(closed.receive_rest::<FetchRequest>(12, size, &[]).is_err());
     assert_eq!(broker.metric("kafka_stalled_consumers_total"), 1);
 
     let (mut again, size) = broker.stall(&request);
     // Longer than a reply holds records that are cheap to read again.
     std::thread::sleep(std::time::Duration::from_secs(1));
-    replace(2);
+    replace(3);
     let response = again.receive_rest::<FetchRequest>(12, size, &[]).unwrap();
-    assert_eq!(records(&response.responses[0].partitions[0])[0].offset, 20);
+    assert_eq!(records(&response.responses[0].partitions[0])[0].offset, 40);
 }
