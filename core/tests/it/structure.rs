@@ -14,7 +14,7 @@ const CORE: &[&str] = &[
     "gossip lease log topology",
     "frame placement",
     "limits",
-    "bugs id id_map IdMap InlineVec line",
+    "bugs fair_queue id id_map IdMap InlineVec",
 ];
 const NET: &[&str] = &[
     "node",
@@ -26,7 +26,8 @@ const NET: &[&str] = &[
     "config",
     "client disk transport",
     "security",
-    "notices pipe text threading",
+    "notices pipe text",
+    "threading",
     "memory ring",
     "clock",
 ];
