@@ -91,6 +91,10 @@ pub enum Action {
         to: u32,
     },
     Grace(GraceChange),
+    /// A recovery has begun on a copy of this member's directory. From level 6 on.
+    RecordCopy {
+        node: NodeId,
+    },
 }
 
 /// A planned change.

@@ -7,7 +7,7 @@
 //! | the other node's history | this node |
 //! | --- | --- |
 //! | has not started, and this node's has | continues |
-//! | has an author that is a witness, or that this node's history has removed | refuses it as an outsider |
+//! | has an author that is a witness or was removed, or began on a [recorded copy](super::outsiders) | refuses it as an outsider |
 //! | is a rival, and the two sides differ in their working catalog replicas | pauses if its side has fewer |
 //! | has fewer recoveries | continues |
 //! | has as many, but another last one | pauses, unless its own recovery started first |
@@ -37,7 +37,7 @@ type Start = Option<(u64, NodeId)>;
 pub(super) struct Fork {
     era: u64,
     /// The revision from which it started.
-    from: u64,
+    pub(super) from: u64,
     by: Start,
 }
 
@@ -101,7 +101,7 @@ struct Split {
 }
 
 impl Fork {
-    fn author(&self) -> Option<NodeId> {
+    pub(super) fn author(&self) -> Option<NodeId> {
         self.by.map(|(_, node)| node)
     }
 }
@@ -229,7 +229,7 @@ impl Catalog {
         self.members.contains_key(&author).then_some(author)
     }
 
-    /// The other history as an outsider, if its author is a witness or was removed. That history need not have started.
+    /// The other history as an outsider, if it began on a copy or on a removed node. That history need not have started.
     pub(super) fn check_author(
         &self,
         peer: &Lineage,
@@ -238,7 +238,9 @@ impl Catalog {
         let split = self.first_difference(peer)?;
         // If one node has begun both recoveries, each side can have a copy of it.
         let own_author = split.ours.and_then(|it| it.author());
-        if witnesses.contains(&split.author) && own_author != Some(split.author) {
+        let is_copy = witnesses.contains(&split.author)
+            || self.is_recorded_copy(split.author, split.theirs.from);
+        if is_copy && own_author != Some(split.author) {
             return Some(self.outsider(peer, &split, Cause::Copy));
         }
         // The author was a member at `from`. If this history has not come that far, the author may have joined since.

@@ -147,6 +147,9 @@ struct Member {
     has_set_address: bool,
     /// The latest revision that it has reported as durably applied.
     applied: u64,
+    /// The revision that has recorded a recovery on a copy of its directory, or 0. From level 6 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    copy_found: u64,
 }
 
 impl Catalog {
@@ -364,6 +367,7 @@ impl Catalog {
             }
             Action::MoveHome { node, from, to } => self.move_home(node, from, to),
             Action::Grace(change) => self.change_grace(change, id),
+            Action::RecordCopy { node } => self.record_copy(node)?,
             Action::Refuse(refusal) => return Err(refusal),
             Action::Request { .. } => return Err(Refusal::outdated()),
         }

@@ -86,9 +86,9 @@ impl Catalog {
         let known = self.members.get(&node).map_or(u64::MAX, |member| member.applied);
         let awaits =
             |it: &Move| it.awaits.is_some_and(|awaited| known < awaited && awaited <= revision);
-        self.moves
-            .values()
-            .any(|it| awaits(it) && it.to.contains(&node) && !it.from.contains(&node))
+        let is_newcomer = |it: &Move| it.to.contains(&node) && !it.from.contains(&node);
+        self.moves.values().any(|it| awaits(it) && is_newcomer(it))
+            || self.outdates_copies(node, revision)
     }
 
     /// Whether a move waits for this report.
@@ -179,6 +179,10 @@ impl Catalog {
         applied: u64,
         settled: Vec<(GroupId, Settled)>,
     ) {
+        if self.outdates_copies(node, applied) {
+            // The nodes store the catalog when its revision changes, and must know this after a restart without a quorum.
+            self.topology.revision += 1;
+        }
         self.members.entry(node).and_modify(|member| member.applied = member.applied.max(applied));
         for (group, settled) in settled {
             if self.awaits_settled(group, settled) {

@@ -1,8 +1,10 @@
 //! Both sides of a refusal: what a member remembers and reports, and when an outsider pauses itself.
 //!
-//! A member that has once answered beside its recovered copy has shown that the copy is one. The other members keep that
-//! finding only while they run. So a recovered node asks whether a cluster with a quorum objects to its history, and then
-//! pauses, which lasts. Otherwise it could stop the cluster as soon as the members restart without the copied one.
+//! A member that has once answered beside its recovered copy has shown that the copy is one. The catalog records that
+//! finding, and the member then reports that its own directory has the record. From then on, a recovery from an earlier
+//! revision cannot have begun on the member's own directory, so it is refused also while the member is down.
+//!
+//! A recovered node asks whether a cluster with a quorum objects to its history, and then pauses.
 //!
 //! Clients prefer a recovered node to all others, so a node that could serve alone asks before it listens.
 
@@ -12,8 +14,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::lineage::{Cause, Fork, Lineage, Outsider};
-use super::{Catalog, is_valid_name};
+use super::{Action, Catalog, Refusal, is_valid_name};
 use crate::id::{Nanos, NodeId};
+use crate::topology::Level;
 
 /// A caller counts as running for this long after its last contact. It calls at least once a second.
 const CONTACT_TTL: Nanos = Nanos::from_millis(5_000);
@@ -88,6 +91,32 @@ impl Catalog {
     pub fn has_removed(&self, caller: NodeId, revision: u64) -> bool {
         self.known_name(caller).is_none() && revision <= self.topology.revision
     }
+
+    pub(super) fn record_copy(&mut self, node: NodeId) -> Result<(), Refusal> {
+        if self.topology.level < Level::V6 {
+            return Err(Refusal::outdated());
+        }
+        let member = self.members.get_mut(&node).ok_or_else(Refusal::outdated)?;
+        self.topology.revision += 1;
+        member.copy_found = self.topology.revision;
+        Ok(())
+    }
+
+    /// Whether this report is the first to show that the member's directory is newer than its recorded copies.
+    pub(super) fn outdates_copies(&self, node: NodeId, applied: u64) -> bool {
+        let Some(member) = self.members.get(&node) else {
+            return false;
+        };
+        member.applied < member.copy_found && member.copy_found <= applied
+    }
+
+    /// Whether the catalog proves that a directory of the member with this revision is a copy.
+    pub(super) fn is_recorded_copy(&self, node: NodeId, revision: u64) -> bool {
+        let Some(member) = self.members.get(&node) else {
+            return false;
+        };
+        revision < member.copy_found.min(member.applied)
+    }
 }
 
 #[derive(Debug)]
@@ -123,6 +152,25 @@ impl Outsiders {
             }
             Cause::Copy | Cause::Removed | Cause::Outnumbered => None,
         }
+    }
+
+    /// The entry that makes the refusal of a copy outlast this process, if the catalog lacks one.
+    #[must_use]
+    pub fn missing_record(&self, catalog: &Catalog) -> Option<Action> {
+        if catalog.topology.level < Level::V6 {
+            return None;
+        }
+        let copies = self.sightings.values().filter(|it| it.outsider.cause == Cause::Copy);
+        for Sighting { outsider, .. } in copies {
+            if let Some(node) = outsider.fork.author()
+                && let Some(member) = catalog.members.get(&node)
+                // No record can outdate a later revision. Release 0.1.5 reports the highest one.
+                && (member.copy_found..=catalog.topology.revision).contains(&outsider.fork.from)
+            {
+                return Some(Action::RecordCopy { node });
+            }
+        }
+        None
     }
 
     /// Records a contact with an outsider.
@@ -181,13 +229,15 @@ impl Outsiders {
 
     /// One line for each refused history, and for each removed node that still runs. Neither harms the cluster.
     #[must_use]
-    pub fn warnings(&self, now: Nanos) -> Vec<String> {
+    pub fn warnings(&self, now: Nanos, catalog: &Catalog) -> Vec<String> {
         let refused = self.sightings.values().filter(|it| now.since(it.at) < WARNING_TTL);
         let mut warnings = Vec::from_iter(refused.map(Sighting::warning));
         for (name, Contact { source, at }) in &self.removed {
             if now.since(*at) < CONTACT_TTL {
+                let has_successor = catalog.topology.nodes.values().any(|it| it.name == *name);
+                let earlier = if has_successor { "an earlier node named " } else { "" };
                 warnings.push(format!(
-                    "{name} is no longer a member, but calls from {source}; stop it"
+                    "{earlier}{name} is no longer a member, but calls from {source}; stop it"
                 ));
             }
         }
@@ -201,7 +251,9 @@ impl Sighting {
         match self.outsider.cause {
             Cause::Copy => format!("a copy of {name}, which is a member of this cluster"),
             Cause::Removed => format!("{name}, which the cluster has removed"),
-            Cause::Outnumbered => format!("{name}, and has fewer working catalog replicas"),
+            Cause::Outnumbered => {
+                format!("{name}, whose catalog has fewer replicas or has not shown a quorum")
+            }
         }
     }
 

@@ -528,7 +528,8 @@ impl Session {
     fn identify(&mut self, at: usize, node: NodeId, cluster: &Cluster) -> Result<(), LinkFault> {
         let endpoint = &self.endpoints[at];
         if endpoint.node.is_some_and(|expected| expected != node) {
-            let found = cluster.nodes.iter().find(|it| it.id == node).map_or("?", |it| &it.name);
+            let found = cluster.nodes.iter().find(|it| it.id == node);
+            let found = found.map_or("a node that is not a member", |it| &it.name);
             let fault = LinkFault::Unreachable(format!("{} leads to {found}", endpoint.address));
             if self.has_endpoint(&endpoint.address, node, endpoint.shard) || !self.has_room() {
                 return Err(fault);

@@ -4,7 +4,7 @@
 //! - **Rivals.** An operator recovers any node at any time, and the network splits. One history must continue.
 //! - **Outsiders.** A cluster serves and replaces members. An operator copies disks, and recovers the copies and the
 //!   retired machines, some of which start without a network. No member may pause or leave the cluster's history, also when
-//!   the members then restart one by one. No outsider that reaches a member may go on serving.
+//!   the members then restart one by one, and a refused copy is resumed while its original is down. No outsider that reaches a member may go on serving.
 //!
 //! The recovery, the verdict, the objections and the state machine are the shipped ones. Each history's log is one state, because the
 //! rest of the simulator tests Raft.
@@ -33,6 +33,8 @@ struct Machine {
     outsiders: Outsiders,
     is_on: bool,
     has_paused: bool,
+    /// The objection for which it has paused.
+    objection: Option<Objection>,
     /// The disk is from before the cluster's real recovery, so a recovery of it is a rival, and may start.
     predates_recovery: bool,
     /// The clock is ahead by this many seconds.
@@ -140,6 +142,7 @@ fn run_outsiders(seed: u64) -> World {
             "an outsider that reaches a member pauses"
         );
     }
+    world.record_copies(&members);
     world.restart_one_by_one(&members);
     for member in members {
         assert!(!world.machines[member].has_paused, "no outsider stops a member");
@@ -182,6 +185,7 @@ impl World {
             outsiders: Outsiders::default(),
             is_on: false,
             has_paused: false,
+            objection: None,
             predates_recovery: false,
             clock_offset: self.rng.below(STEP_COUNT),
             side: 0,
@@ -289,10 +293,39 @@ impl World {
         );
     }
 
-    /// The members forget their refusals, and all other machines call while some members are still down.
+    /// The members commit their findings, and report what they have applied.
+    fn record_copies(&mut self, members: &[usize]) {
+        let head = self.head_of(members[0]).expect("a member's history has started");
+        for member in members {
+            while let Some(action) =
+                self.machines[*member].outsiders.missing_record(self.heads[head].catalog())
+            {
+                self.commit(head, action);
+            }
+        }
+        for member in members {
+            let node = self.machines[*member].id;
+            let applied = self.heads[head].catalog().topology().revision;
+            if self.heads[head].catalog().awaits_applied(node, applied) {
+                self.commit(head, Action::Progress { node, applied, settled: Vec::new() });
+            }
+        }
+        for member in members {
+            self.catch_up(*member);
+        }
+    }
+
+    /// The members forget their refusals, and all other machines call while some members are still down. The operator has
+    /// resumed the copies that the members have refused.
     fn restart_one_by_one(&mut self, members: &[usize]) {
         for member in members {
             self.machines[*member].is_on = false;
+        }
+        for machine in 0..self.machines.len() {
+            if self.machines[machine].objection == Some(Objection::Copy) {
+                self.machines[machine].has_paused = false;
+                self.start(machine);
+            }
         }
         for member in members {
             self.start(*member);
@@ -322,6 +355,7 @@ impl World {
             let is_before_start = !self.machines[machine].is_on;
             self.objections.push(Heeded { objection, is_before_start });
             self.machines[machine].has_paused = true;
+            self.machines[machine].objection = Some(objection);
         }
     }
 

@@ -142,7 +142,7 @@ impl Control {
     }
 
     pub(super) fn outsider_warnings(&self) -> Vec<String> {
-        self.lineage.outsiders.borrow().warnings(clock::now())
+        self.lineage.outsiders.borrow().warnings(clock::now(), &self.catalog())
     }
 
     /// Pauses because the catalog's own log has another history.
@@ -153,6 +153,19 @@ impl Control {
     fn begin_pause(&self, pause: Pause) {
         let _ = self.lineage.pause.set(pause);
         self.changed.send_replace(());
+    }
+
+    /// Commits each finding that a member was copied. It never ends.
+    pub(super) async fn record_copies(&self) {
+        let missing = || self.lineage.outsiders.borrow().missing_record(&self.catalog());
+        loop {
+            self.until(|| missing().is_some()).await;
+            if let Some(action) = missing()
+                && self.propose(clock::random_u64(), action).await.is_err()
+            {
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
     }
 
     /// Keeps the alarms, the server log and the metric about outsiders up to date. It never ends.

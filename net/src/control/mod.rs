@@ -359,6 +359,7 @@ impl Control {
                 Box::pin(self.report()),
                 Box::pin(self.share_unstored()),
                 Box::pin(self.announce()),
+                Box::pin(self.record_copies()),
                 Box::pin(self.lead()),
                 Box::pin(self.archive()),
                 Box::pin(self.clean())

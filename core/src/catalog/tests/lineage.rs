@@ -197,8 +197,8 @@ fn a_refused_rehearsal_that_has_not_started_hides_no_real_recovery() {
     let mut outsiders = Outsiders::default();
     assert_eq!(objection(&mut outsiders, own, &planned, &[3]), Some(Objection::Copy));
     assert_eq!(objection(&mut outsiders, own, &planned, &[]), None);
-    assert!(outsiders.warnings(Nanos::from_millis(599_000))[0].contains("a copy of n3"));
-    assert!(outsiders.warnings(Nanos::from_millis(600_000)).is_empty());
+    assert!(outsiders.warnings(Nanos::from_millis(599_000), own)[0].contains("a copy of n3"));
+    assert!(outsiders.warnings(Nanos::from_millis(600_000), own).is_empty());
 
     let started = recovered(own, 3, &[], Some(3));
     assert_eq!(objection(&mut outsiders, own, &started, &[3]), Some(Objection::Copy));
@@ -245,11 +245,47 @@ fn a_removed_caller_is_named_while_it_calls_but_one_that_has_just_joined_is_not(
         outsiders.record_removed(Nanos(0), name, "host".into());
     }
     let expected = ["n3 is no longer a member, but calls from host; stop it"];
-    assert_eq!(outsiders.warnings(Nanos(1)), expected);
+    assert_eq!(outsiders.warnings(Nanos(1), own), expected);
+    assert!(outsiders.warnings(Nanos(1), &old)[0].starts_with("an earlier node named n3 is"));
     assert!(outsiders.alarms(Nanos(1)).is_empty());
-    assert!(outsiders.warnings(Nanos::from_millis(5_000)).is_empty());
+    assert!(outsiders.warnings(Nanos::from_millis(5_000), own).is_empty());
     for number in 0..100 {
         outsiders.record_removed(Nanos(0), &format!("n{number}"), "host".into());
     }
-    assert_eq!(outsiders.warnings(Nanos(1)).len(), 16);
+    assert_eq!(outsiders.warnings(Nanos(1), own).len(), 16);
+}
+
+#[test]
+fn a_recorded_copy_is_refused_while_its_original_is_down_and_hides_no_real_recovery() {
+    let shut_out = Verdict::Pause(FollowError::ShutOut);
+    let mut cluster = Cluster::new(3, 1);
+    let old = cluster.state().clone();
+    let copy = serving(&recovered(&old, 3, &[], Some(3)));
+    let mut outsiders = Outsiders::default();
+    assert_eq!(outsiders.missing_record(&old), None);
+    objection(&mut outsiders, &old, &recovered(&old, 3, &[], None), &[3]).unwrap();
+
+    let mut released = old.clone();
+    released.topology.level = Level::V5;
+    assert_eq!(outsiders.missing_record(&released), None);
+    assert!(released.record_copy(NodeId(3)).is_err());
+
+    cluster.commit(outsiders.missing_record(&old).unwrap()).unwrap();
+    assert_eq!(outsiders.missing_record(cluster.state()), None);
+    // Until the original reports, its own directory may lack the record too.
+    let applied = cluster.state().topology.revision;
+    let recorded = cluster.state().clone();
+    assert_eq!(judged(&recorded, 1, &copy, &[2]), shut_out);
+    assert!(!recorded.awaits_applied(NodeId(3), applied - 1));
+    assert!(!recorded.awaits_applied(NodeId(2), applied));
+    assert!(recorded.awaits_applied(NodeId(3), applied));
+
+    cluster.commit(Action::Progress { node: NodeId(3), applied, settled: Vec::new() }).unwrap();
+    let own = cluster.state();
+    assert_eq!(own.topology.revision, applied + 1, "the nodes store the report");
+    assert!(!own.awaits_applied(NodeId(3), applied + 1));
+    assert_eq!(refusal(judged(own, 1, &copy, &[])).cause, Cause::Copy);
+    for real in [recovered(&recorded, 3, &[], Some(4)), recovered(&old, 2, &[], Some(4))] {
+        assert_eq!(judged(own, 1, &serving(&real), &[]), shut_out);
+    }
 }

@@ -258,6 +258,7 @@ fn golden_entries_of_level_6_give_the_documented_fields() {
     let topics = r#""topics":{"t":{"partition_count":2,"retention":{"bytes":null,"seconds":60},"wanted":1,"settings":{"a":"1"}}}"#;
     let defaults = r#""topic_defaults":{"partitions":6,"replicas":2,"retention_ms":60000,"#;
     assert!(state.contains(topics) && state.contains(defaults), "{state}");
+    assert!(state.contains(r#""copy_found":"#), "{state}");
 }
 
 #[test]

@@ -176,6 +176,11 @@ impl Handshake {
                 format!(
                     "{me} has joined again with a new data directory; run `member replace {me} {me}`"
                 )
+            } else if !is_member(NodeId(expect.node)) {
+                format!(
+                    "{me} runs at the address of a node that it does not know; stop {me} if it was \
+                     replaced, or else correct the address or DNS"
+                )
             } else {
                 format!("the address of {meant} leads to {me}; correct the address or DNS")
             };

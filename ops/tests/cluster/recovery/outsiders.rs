@@ -251,3 +251,29 @@ fn nodes_that_cannot_tell_pause_until_they_are_resumed() {
     }
     fleet.await_records("a", "only in the original\n");
 }
+
+#[test]
+fn a_refused_copy_that_is_resumed_stops_nobody_while_its_original_is_down() {
+    for keep in ["", "--keep n1,n2"] {
+        let mut fleet = Fleet::start(3, "--logs a --shards 1");
+        fleet.feed("append a", "before\n");
+        fleet.await_health();
+        fleet.running.clear();
+        recover_copy(&fleet, keep);
+        ["n1", "n2", "n3"].iter().for_each(|name| fleet.serve(name, ""));
+        fleet.await_health();
+        refuse_start(&fleet, "copy", &elsewhere(), "a copy of a member");
+        // The original reports the record before any later revision that it applies.
+        fleet.run("log create first");
+        fleet.change("member drain n3");
+
+        // The copy starts its recovery alone, and then meets members that have restarted.
+        fleet.running.clear();
+        fleet.run("resume copy");
+        let mut copy = serve_copy(&mut fleet);
+        fleet.serve("n1", "");
+        fleet.serve("n2", "");
+        assert_eq!(copy.await_exit(), Some(5));
+        await_refusal(&fleet, "a copy of n3");
+    }
+}
