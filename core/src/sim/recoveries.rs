@@ -33,8 +33,6 @@ struct Machine {
     outsiders: Outsiders,
     is_on: bool,
     has_paused: bool,
-    /// The objection for which it has paused.
-    objection: Option<Objection>,
     /// The disk is from before the cluster's real recovery, so a recovery of it is a rival, and may start.
     predates_recovery: bool,
     /// The clock is ahead by this many seconds.
@@ -142,8 +140,9 @@ fn run_outsiders(seed: u64) -> World {
             "an outsider that reaches a member pauses"
         );
     }
+    let copies = world.refuse_copies(members[0]);
     world.record_copies(&members);
-    world.restart_one_by_one(&members);
+    world.restart_one_by_one(&members, &copies);
     for member in members {
         assert!(!world.machines[member].has_paused, "no outsider stops a member");
         assert!(
@@ -185,7 +184,6 @@ impl World {
             outsiders: Outsiders::default(),
             is_on: false,
             has_paused: false,
-            objection: None,
             predates_recovery: false,
             clock_offset: self.rng.below(STEP_COUNT),
             side: 0,
@@ -293,6 +291,20 @@ impl World {
         );
     }
 
+    /// Returns the paused machines that this member refuses as copies.
+    fn refuse_copies(&mut self, member: usize) -> Vec<usize> {
+        let mut copies = Vec::new();
+        for machine in 0..self.machines.len() {
+            if self.machines[machine].has_paused
+                && let Some(lineage) = self.catalog(machine).lineage()
+                && self.objection(member, &lineage) == Some(Objection::Copy)
+            {
+                copies.push(machine);
+            }
+        }
+        copies
+    }
+
     /// The members commit their findings, and report what they have applied.
     fn record_copies(&mut self, members: &[usize]) {
         let head = self.head_of(members[0]).expect("a member's history has started");
@@ -316,16 +328,14 @@ impl World {
     }
 
     /// The members forget their refusals, and all other machines call while some members are still down. The operator has
-    /// resumed the copies that the members have refused.
-    fn restart_one_by_one(&mut self, members: &[usize]) {
+    /// resumed the `copies`.
+    fn restart_one_by_one(&mut self, members: &[usize], copies: &[usize]) {
         for member in members {
             self.machines[*member].is_on = false;
         }
-        for machine in 0..self.machines.len() {
-            if self.machines[machine].objection == Some(Objection::Copy) {
-                self.machines[machine].has_paused = false;
-                self.start(machine);
-            }
+        for copy in copies {
+            self.machines[*copy].has_paused = false;
+            self.start(*copy);
         }
         for member in members {
             self.start(*member);
@@ -355,7 +365,6 @@ impl World {
             let is_before_start = !self.machines[machine].is_on;
             self.objections.push(Heeded { objection, is_before_start });
             self.machines[machine].has_paused = true;
-            self.machines[machine].objection = Some(objection);
         }
     }
 

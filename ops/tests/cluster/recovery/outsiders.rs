@@ -252,6 +252,15 @@ fn nodes_that_cannot_tell_pause_until_they_are_resumed() {
     fleet.await_records("a", "only in the original\n");
 }
 
+/// Whether the node's stored catalog shows that a member has applied the record of its copy.
+fn has_outdated_copy(fleet: &Fleet, name: &str) -> bool {
+    let stored = std::fs::read_to_string(fleet.dir(name).join("catalog")).unwrap();
+    let (_checksum, json) = stored.split_once('\n').unwrap();
+    let catalog: serde_json::Value = serde_json::from_str(json).unwrap();
+    let mut members = catalog["members"].as_object().unwrap().values();
+    members.any(|it| it["copy_found"].as_u64().is_some_and(|at| it["applied"].as_u64() >= Some(at)))
+}
+
 #[test]
 fn a_refused_copy_that_is_resumed_stops_nobody_while_its_original_is_down() {
     for keep in ["", "--keep n1,n2"] {
@@ -263,9 +272,9 @@ fn a_refused_copy_that_is_resumed_stops_nobody_while_its_original_is_down() {
         ["n1", "n2", "n3"].iter().for_each(|name| fleet.serve(name, ""));
         fleet.await_health();
         refuse_start(&fleet, "copy", &elsewhere(), "a copy of a member");
-        // The original reports the record before any later revision that it applies.
-        fleet.run("log create first");
-        fleet.change("member drain n3");
+        for name in ["n1", "n2"] {
+            eventually("the original has outdated its copy", || has_outdated_copy(&fleet, name));
+        }
 
         // The copy starts its recovery alone, and then meets members that have restarted.
         fleet.running.clear();
