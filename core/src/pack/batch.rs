@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::format::{self, ENTRY_COUNT_MAX, Entry, PACKED_SIZE_MAX, Segment};
 use super::index::{PackIndex, Packed};
 use crate::bugs::{self, Bug};
+use crate::id::GroupId;
 use crate::limits::{PACK_LOG_COUNT_MIN, SEGMENT_WRITE_COUNT_MAX};
 use crate::shard::SegmentWriteId;
 use crate::topology::CATALOG;
@@ -15,6 +16,17 @@ use crate::topology::CATALOG;
 const EVICTED_COUNT_MAX: usize = 128;
 
 const _: () = assert!(SEGMENT_WRITE_COUNT_MAX + EVICTED_COUNT_MAX <= ENTRY_COUNT_MAX);
+
+/// A segment's packed writes are merged each time that it has grown by this much.
+const MERGE_INTERVAL: u64 = 96 << 10;
+
+/// The number of the interval that has this position. Each log's intervals are shifted by another amount, so that logs that
+/// grow alike are merged at an even rate from their first write on.
+fn merge_period(group: GroupId, position: u64) -> u64 {
+    // Steps of the golden ratio cover the range evenly, also for the groups of one shard.
+    let shift = (u64::from(group.0.wrapping_mul(0x9e37_79b9)) * MERGE_INTERVAL) >> 32;
+    (position + shift) / MERGE_INTERVAL
+}
 
 /// The fields of an [`Effect::SegmentWrite`](crate::shard::Effect::SegmentWrite).
 #[derive(Clone, Debug)]
@@ -80,13 +92,12 @@ impl PackIndex {
         let ((group, _), size) = (write.segment, write.buffer.len());
         let first = self.pieces(write.segment).first();
         let start = first.map_or(write.position, |piece| piece.position);
-        // Between 64 and 124 KiB, so that logs that grow alike are not all merged at once.
-        let enough = PACKED_SIZE_MAX as u64 + u64::from(group.0 % 16) * 4096;
+        let end = write.position + size as u64;
         // The catalog is rarely trimmed, and one of its writes would keep all later packs.
         group != CATALOG
             && write.position > 0
             && size < PACKED_SIZE_MAX
-            && write.position + (size as u64) < start + enough
+            && merge_period(group, start) == merge_period(group, end)
     }
 }
 
@@ -192,5 +203,42 @@ impl NewPack {
     pub fn encode(&self, pack: &mut Vec<u8>) -> Vec<Entry> {
         let writes = self.writes.iter().map(|(segment, at, bytes)| (*segment, *at, &bytes[..]));
         format::encode(&Vec::from_iter(writes), pack)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_that_grow_alike_are_merged_at_an_even_rate() {
+        const LOG_COUNT: u32 = 1_200;
+        let buffer = Bytes::from(vec![1; 8 << 10]);
+        let mut index = PackIndex::new(u64::MAX / 4);
+        for round in 1..=24 {
+            let write = |group| PackWrite {
+                write: SegmentWriteId(0),
+                segment: (GroupId(group), 0),
+                position: round * buffer.len() as u64,
+                buffer: buffer.clone(),
+            };
+            let writes = Vec::from_iter((1..=LOG_COUNT).map(write));
+            let mut merged_count = 0;
+            for writes in writes.chunks(128) {
+                let mut batch = Batch::store(&index, writes);
+                while let Some(step) = batch.next_step(&index) {
+                    match step {
+                        Step::Merge(merges) => merged_count += merges.len(),
+                        Step::Write(pack) => {
+                            let mut bytes = Vec::new();
+                            let entries = pack.encode(&mut bytes);
+                            index.add(pack.number, bytes.len() as u64, &entries);
+                        }
+                        Step::Delete(number) => index.remove(number),
+                    }
+                }
+            }
+            assert!((90..=110).contains(&merged_count), "{merged_count} merges in round {round}");
+        }
     }
 }

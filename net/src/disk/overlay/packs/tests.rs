@@ -18,7 +18,8 @@ const SECTOR: usize = 4096;
 
 /// The group of a test's log. Group 0 is the catalog, which is never packed.
 fn log(number: u32) -> GroupId {
-    GroupId(16 + number)
+    // Multiples of a Fibonacci number are first merged after almost a whole interval.
+    GroupId(4181 * (1 + number))
 }
 
 /// Packs, and what each segment must read as.
