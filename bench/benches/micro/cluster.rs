@@ -46,7 +46,8 @@ pub(crate) struct Cluster {
     now: Nanos,
     writer: FrameWriter,
     payload: Vec<u8>,
-    log_count: u64,
+    /// Appends go to this many logs.
+    pub(crate) log_count: u64,
     append_count: u64,
     committed_count: u64,
     /// The stream of replies to the client.
@@ -335,8 +336,10 @@ impl Cluster {
 /// Consumes the pending replies, and counts those that report a commit.
 fn take_committed_count(replies: &mut Assembler<Bytes>) -> u64 {
     let mut count = 0;
-    while let Some(frame) = replies.next().expect("valid frames") {
-        if let Ok(Message::AppendReply(reply)) = frame.message() {
+    while let Some(received) = replies.next_any().expect("valid frames") {
+        if let Received::V1(frame) = received
+            && let Ok(Message::AppendReply(reply)) = frame.message()
+        {
             count += u64::from(reply.outcome == Outcome::Committed.code());
         }
     }

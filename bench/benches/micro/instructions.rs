@@ -14,16 +14,19 @@ use crate::cluster::{Cluster, FOLLOWER, LEADER};
 struct Load {
     name: &'static str,
     log_count: u32,
+    /// Further logs, which get no appends.
+    idle_count: u32,
     /// This many appends arrive together, once per `interval`.
     batch_size: u64,
     interval: Nanos,
     batch_count: u64,
 }
 
-const LOADS: [Load; 2] = [
+const LOADS: [Load; 3] = [
     Load {
         name: "one in flight",
         log_count: 1,
+        idle_count: 0,
         batch_size: 1,
         interval: Nanos::from_micros(500),
         batch_count: 6_000,
@@ -31,9 +34,18 @@ const LOADS: [Load; 2] = [
     Load {
         name: "1,000 logs",
         log_count: 1_000,
+        idle_count: 0,
         batch_size: 250,
         interval: Nanos::from_millis(2),
         batch_count: 96,
+    },
+    Load {
+        name: "one in flight beside 9,999 idle logs",
+        log_count: 1,
+        idle_count: 9_999,
+        batch_size: 1,
+        interval: Nanos::from_micros(500),
+        batch_count: 6_000,
     },
 ];
 
@@ -70,7 +82,8 @@ pub(crate) fn run_if_asked() -> bool {
 
 /// Returns the node's allocations per append.
 fn apply(load: &Load, node: usize) -> f64 {
-    let mut cluster = Cluster::start(load.log_count);
+    let mut cluster = Cluster::start(load.log_count + load.idle_count);
+    cluster.log_count = load.log_count.into();
     for (counted, count) in [(None, load.batch_count / 4), (Some(node), load.batch_count)] {
         cluster.counted = counted;
         (0..count).for_each(|_| cluster.append(load.batch_size, load.interval));

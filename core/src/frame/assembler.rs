@@ -135,6 +135,16 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     #[doc(hidden)]
     pub fn next_any(&mut self) -> Result<Option<Received<'_>>, Refusal> {
         self.consume_lent();
+        // A batch was validated when it was opened. Only the padding of its payloads is left to check.
+        if let Some(header) = self.batch.header()
+            && let size = padded(header.payload_size as usize)
+            && size <= self.held.size()
+            && self.check_payload_padding(&header).is_ok()
+        {
+            self.header = Some(header);
+            self.lent_size = Some(size);
+            return Ok(Some(Received::V1(self.front(header))));
+        }
         if self.held.size() == 0 && self.batch.len() == 0 {
             return Ok(None);
         }
@@ -487,11 +497,12 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         Ok(())
     }
 
+    #[inline]
     fn front(&self, header: FrameHeader) -> Frame<'_> {
         let own = || &self.body(&header)[..header.body_size as usize];
         let body = self.batch.body().unwrap_or_else(own);
         let payload = self.held.view(self.payload_at(&header), header.payload_size as usize);
-        Frame::new(header, body, payload)
+        Frame { is_batched: self.batch.len() > 0, ..Frame::new(header, body, payload) }
     }
 }
 

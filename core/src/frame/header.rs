@@ -55,6 +55,7 @@ const _: () = assert!(FRAME_SIZE_MAX < u32::MAX as usize);
 
 /// `size` rounded up to the alignment of frames.
 #[must_use]
+#[inline]
 pub const fn padded(size: usize) -> usize {
     size.next_multiple_of(FRAME_ALIGN)
 }

@@ -223,13 +223,19 @@ pub struct Frame<'a> {
     /// Without padding; aligned to `FRAME_ALIGN`.
     body: &'a [u8],
     payload: Payload<'a>,
+    is_batched: bool,
 }
 
 impl<'a> Frame<'a> {
     fn new(header: FrameHeader, body: &'a [u8], payload: Payload<'a>) -> Self {
         assert_eq!(body.len(), header.body_size as usize);
         assert_eq!(payload.size(), header.payload_size as usize);
-        Self { header, body, payload }
+        Self { header, body, payload, is_batched: false }
+    }
+
+    /// Whether the message has arrived in a batch frame.
+    pub(crate) fn is_batched(&self) -> bool {
+        self.is_batched
     }
 
     /// What the frame is.

@@ -65,11 +65,7 @@ impl FrameWriter {
         let frame_at = out.len();
         let body_at = frame_at + HEADER_SIZE;
         out.extend_from_slice(&[0; HEADER_SIZE]);
-        let mut serializer = Serializer::new(BodyOut { out, body_at }, self.arena.acquire(), ());
-        serialize_using::<_, Failure>(body, &mut serializer)
-            .expect("writing to memory does not fail");
-        let body_size = out.len() - body_at;
-        assert!(body_size <= B::SIZE_MAX, "{} has {body_size} bytes", B::KIND);
+        let body_size = self.write_body(body, out);
         let header = FrameHeader {
             kind: B::KIND,
             body_size: body_size as u32,
@@ -81,6 +77,18 @@ impl FrameWriter {
         out[frame_at..body_at].copy_from_slice(&header.write());
         out.extend_from_slice(padding(body_size));
         assert_eq!(out.len(), frame_at + header.payload_at());
+    }
+
+    /// Writes a body without its padding at the end of `out`, and returns its size.
+    #[inline]
+    pub(super) fn write_body<B: Body>(&mut self, body: &B, out: &mut BytesMut) -> usize {
+        let body_at = out.len();
+        let mut serializer = Serializer::new(BodyOut { out, body_at }, self.arena.acquire(), ());
+        serialize_using::<_, Failure>(body, &mut serializer)
+            .expect("writing to memory does not fail");
+        let body_size = out.len() - body_at;
+        assert!(body_size <= B::SIZE_MAX, "{} has {body_size} bytes", B::KIND);
+        body_size
     }
 }
 
@@ -106,12 +114,14 @@ pub struct BodyOut<'a> {
 }
 
 impl Positional for BodyOut<'_> {
+    #[inline]
     fn pos(&self) -> usize {
         self.out.len() - self.body_at
     }
 }
 
 impl Writer<Failure> for BodyOut<'_> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.out.extend_from_slice(bytes);
         Ok(())

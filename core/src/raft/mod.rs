@@ -103,19 +103,13 @@ struct Settings {
 }
 
 /// The Raft state of one replica of a group.
+// The fields keep their order: those that replication uses come first, and share few cache lines.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[repr(C)]
 pub struct Raft {
-    config: Settings,
-    history: History,
-    /// Membership changes are disabled, so the local configuration cannot be out of date.
-    is_fixed: bool,
-    /// See [`StoredReplica::removed_at`].
-    removed_at: Option<BlockId>,
-    timeouts: Timeouts,
+    role: RoleState,
     /// The latest time seen. Monotonic.
     now: Nanos,
-    random: Random,
-    timers: Timers,
     /// The paper's `currentTerm` and `votedFor`. May not be durable yet.
     hard: HardState,
     /// The write batch that holds `hard`, until it is durable.
@@ -124,9 +118,6 @@ pub struct Raft {
     tail: Tail,
     /// The journal is known to be durable below this LSN.
     durable: Lsn,
-    /// The highest index that was ever durable. Used only by an injected bug.
-    #[cfg(feature = "bugs")]
-    durable_once: Index,
     /// A snapshot whose checkpoint is not yet durable.
     installing: Option<Installing>,
     /// The commit index. Monotonic.
@@ -136,13 +127,17 @@ pub struct Raft {
     verified: Index,
     /// The current leader, if known. May be this node.
     leader: Option<NodeId>,
+    /// Present while the replica may have lost acknowledged state; see `unsure.rs`. It then never campaigns.
+    recovery: Option<Box<Recovery>>,
+    /// Membership changes are disabled, so the local configuration cannot be out of date.
+    is_fixed: bool,
+    config: Settings,
+    faults: Faults,
+    timeouts: Timeouts,
     /// When the leader was last heard. `None` unless this node follows a known leader.
     heard_at: Option<Nanos>,
     /// Why the previous leader was lost. Cleared when a leader is heard.
     loss: Option<Loss>,
-    /// See [`Raft::disable_pre_vote`].
-    #[cfg(feature = "sim")]
-    skips_pre_vote: bool,
     /// Election jitter, as a fraction of 2^32.
     jitter: u32,
     /// Election timeouts since a leader was last heard. Sets the backoff after a lost election.
@@ -151,12 +146,19 @@ pub struct Raft {
     candidacy_count: u32,
     /// No election starts before this time, by which the candidate that has this vote can have announced its win.
     candidate_due: Nanos,
+    random: Random,
+    timers: Timers,
+    history: History,
+    /// See [`StoredReplica::removed_at`].
+    removed_at: Option<BlockId>,
+    /// The highest index that was ever durable. Used only by an injected bug.
+    #[cfg(feature = "bugs")]
+    durable_once: Index,
+    /// See [`Raft::disable_pre_vote`].
+    #[cfg(feature = "sim")]
+    skips_pre_vote: bool,
     /// The latest ReadIndex round. Never reset; see `read.rs`.
     round: u64,
-    faults: Faults,
-    /// Present while the replica may have lost acknowledged state; see `unsure.rs`. It then never campaigns.
-    recovery: Option<Box<Recovery>>,
-    role: RoleState,
 }
 
 impl Raft {

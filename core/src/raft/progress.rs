@@ -179,10 +179,14 @@ impl Progress {
         self.round_trip = round_trip;
     }
 
-    /// The retransmission timeout, before backoff. It is longer for a follower that is further away
-    /// than the quorum, so that blocks are not resent before it can reply.
+    /// The retransmission timeout, before backoff.
     fn resend(&self, timeouts: &Timeouts) -> Nanos {
-        self.wait(timeouts.resend())
+        timeouts.resend_to(self.round_trip)
+    }
+
+    /// Whether a timeout has lengthened the retransmission timeout. A reply can shorten it again.
+    pub(crate) fn is_backed_off(&self) -> bool {
+        self.timeout_count > 0
     }
 
     pub(crate) fn round(&self) -> u64 {
@@ -524,7 +528,7 @@ impl Progress {
     }
 
     /// The retransmission deadline; `None` if no reply is awaited.
-    pub(super) fn deadline(&self, timeouts: &Timeouts) -> Option<Nanos> {
+    pub(crate) fn deadline(&self, timeouts: &Timeouts) -> Option<Nanos> {
         let waits = match self.state {
             State::Probe { sent } => sent,
             State::Replicate => !self.in_flight.is_empty(),

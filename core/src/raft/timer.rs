@@ -53,6 +53,12 @@ impl Timeouts {
         Nanos((2 * self.heartbeat.0).max(4 * self.rtt.0))
     }
 
+    /// The same for a follower with this round trip. It is longer for a follower that is further away than the quorum,
+    /// so that blocks are not resent before it can reply.
+    pub(crate) fn resend_to(&self, round_trip: Nanos) -> Nanos {
+        self.resend().max(Nanos(ROUND_TRIPS_PER_WAIT * round_trip.0))
+    }
+
     pub(super) fn assert_valid(&self) {
         assert!(self.election.0 > 0, "an election timeout of zero would depose every leader");
         assert!(self.heartbeat.0 > 0, "the heartbeat interval is positive");

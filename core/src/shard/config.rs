@@ -44,6 +44,8 @@ pub struct Setup {
     pub wire_version: u8,
     /// Without short turns, every turn leaves nothing to do before the deadline.
     pub has_short_turns: bool,
+    /// Whether the shard may join the messages for one connection into a batch frame. Otherwise each effect has one message.
+    pub writes_batches: bool,
     /// Whether the shard hands logs to other nodes for balance.
     pub balances_leaders: bool,
     /// Whether a new cluster needs all its founders. Any of them may know an earlier directory of this node.
@@ -64,6 +66,7 @@ impl Default for Setup {
         Self {
             wire_version: v2::VERSION_7,
             has_short_turns: true,
+            writes_batches: true,
             balances_leaders: true,
             awaits_founders: false,
             awaits_catalog: true,

@@ -66,6 +66,10 @@ impl Shard {
             self.reader().copy_leaving_blocks();
         }
         self.replicas.groups.defer_waking(false);
+        // Only after the inputs of appends and heartbeats is the turn sure to have an end.
+        if need == Need::Visit {
+            self.cx.finish_batches();
+        }
         std::mem::swap(&mut self.cx.effects, effects);
         result
     }

@@ -59,6 +59,9 @@ impl Shard {
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {
                 self.repair.on_committed(slot);
+                if self.repair.agreement(slot).is_due() {
+                    self.replicas.groups.wake(slot);
+                }
                 self.replication().note_outpaced(slot, index);
                 self.replication().announce_commit(slot);
                 self.requests().on_committed(slot, index, term);

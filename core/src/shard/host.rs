@@ -196,7 +196,8 @@ impl Shard {
             Event::SharedUsage(usage) => self.cx.counters.shared = usage,
             Event::Expanded(reply, blocks) => {
                 let payload = blocks.map(|it| [it].into_iter().collect());
-                self.cx.effects.push(reply.into_effect(payload, &mut self.cx.encoder));
+                let effect = reply.into_effect(payload, &mut self.cx.encoder);
+                self.cx.push_in_order(effect);
             }
             Event::ColdRead(read, result) => self.requests().on_cold_read(read, result),
             Event::Offer(group, offer) => self.requests().on_offer(group, *offer),

@@ -1,6 +1,7 @@
 //! The simulator's view of a shard.
 
 use super::Shard;
+use super::common::Slot;
 use super::storage::evict_below;
 use crate::id::{GroupId, Nanos};
 use crate::log::HardState;
@@ -137,13 +138,38 @@ impl Shard {
         for slot in groups.slots() {
             let floor = self.storage.writer(slot).evictable_from(&groups[slot]);
             if let Some(sleep) = groups.sleep_of(slot)
-                && !groups.is_unreviewed(slot)
+                && !groups.is_active(slot)
                 && floor.is_none_or(|lsn| lsn >= below)
             {
                 // No timer is due at time 0, so only work that does not depend on time shows.
-                let planned = self.plan_sleep(Nanos(0), slot);
-                assert_eq!(planned, (sleep, true), "a sleeping group has work");
+                let (planned, is_idle) = self.plan_sleep(Nanos(0), slot);
+                assert!(is_idle, "a sleeping group has work");
+                assert_eq!(planned.sizes, sleep.sizes, "a sleeping group's sizes are not counted");
+                assert!(
+                    sleep.size_limit <= planned.size_limit,
+                    "a sleeping group's limit is too high"
+                );
+                assert!(
+                    sleep.until <= planned.until || self.may_pass(slot, planned.until),
+                    "a sleeping group misses its deadline"
+                );
             }
         }
+    }
+
+    /// Whether a group may have this deadline without a timer for it.
+    fn may_pass(&self, slot: Slot, deadline: Nanos) -> bool {
+        let groups = &self.replicas.groups;
+        let raft = groups[slot].raft();
+        let until = groups.sleep_of(slot).expect("the group sleeps").until;
+        if !raft.is_leader() {
+            // Each message from the leader draws a new jitter, and the timer keeps an earlier draw.
+            return until <= deadline.after(raft.timeouts().spread);
+        }
+        let is_timed = |peer| {
+            let due = raft.progress(peer).and_then(|it| it.deadline(raft.timeouts()));
+            due.is_none_or(|due| until <= due) || groups.is_timed_by_peer(slot, peer)
+        };
+        deadline == raft.busy_deadline() && raft.membership().others().all(is_timed)
     }
 }

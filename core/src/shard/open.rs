@@ -89,6 +89,7 @@ impl Shard {
         let setup = Setup {
             wire_version: WIRE_VERSION,
             has_short_turns: false,
+            writes_batches: false,
             awaits_catalog: false,
             shared_percent_min: None,
             ..Setup::default()
@@ -200,6 +201,7 @@ impl Shard {
 
     fn apply(&mut self, setup: Setup) {
         self.upkeep.is_deferred = setup.has_short_turns;
+        self.cx.writes_batches = setup.writes_batches;
         if !setup.awaits_catalog {
             self.requests.settings = Settings::Needs(0);
         }

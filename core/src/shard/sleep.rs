@@ -27,8 +27,25 @@ impl Shard {
         {
             self.recheck(slot);
         }
+        while let Some(slot) = self.replicas.groups.take_overdue(now) {
+            self.recheck(slot);
+        }
         let lsn = evict_below(&self.replicas, &self.cx.shape);
         self.replicas.groups.wake_below(lsn);
+    }
+
+    /// Ends a turn for the groups that have been active in their sleep. Returns whether any has woken.
+    pub(super) fn end_activity(&mut self) -> bool {
+        self.replicas.groups.drop_acknowledged();
+        let mut has_woken = false;
+        let mut cursor = Cursor::default();
+        while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
+            if self.replicas.groups.end_activity(slot) {
+                self.recheck(slot);
+                has_woken |= self.replicas.groups.sleep_of(slot).is_none();
+            }
+        }
+        has_woken
     }
 
     /// Updates a sleeping group's timeouts and peer liveness, and wakes it only if it has work.
@@ -37,7 +54,7 @@ impl Shard {
         if self.replicas.groups.sleep_of(slot).is_none() {
             return;
         }
-        self.replicas.groups.apply_tuning(slot);
+        self.replicas.groups.update_sleeper(slot);
         self.replicas.apply_liveness_to(slot);
         match self.plan_sleep(now, slot) {
             (sleep, true) if sleep.until > now => self.put_to_sleep(slot, sleep),
@@ -61,8 +78,9 @@ impl Shard {
         }
         sizes += self.replicas.groups.sleeping_sizes();
         self.replicas.sizes = sizes;
-        let first = self.replicas.groups.first_deadline();
-        first.map_or(due, |(at, _)| due.min(at))
+        let groups = &self.replicas.groups;
+        let timer = groups.first_deadline().map(|(at, _)| at);
+        earliest([timer, groups.acknowledgement_deadline()]).map_or(due, |at| due.min(at))
     }
 
     fn put_to_sleep(&mut self, slot: Slot, sleep: Sleep) {
@@ -82,14 +100,12 @@ impl Shard {
             self.repair.group_deadline(slot, group),
             self.requests.group_deadline(slot),
         ]);
+        let shape = &self.cx.shape;
         let sleep = Sleep {
             until: others.map_or(due, |others| due.min(others)),
-            sizes: Sizes {
-                uncommitted: group.uncommitted_size(),
-                unsegmented: group.unsegmented_size(),
-            },
+            size_limit: writer.size_limit(group, shape),
+            sizes: group.sizes(),
         };
-        let shape = &self.cx.shape;
         let is_idle = timer.is_some()
             && group.is_idle()
             && !self.repair.agreement(slot).is_due()

@@ -68,11 +68,13 @@ impl Shard {
         };
     }
 
-    fn finish_turn(&mut self) {
+    /// Returns whether a group has woken, which the next turn must visit.
+    fn finish_turn(&mut self) -> bool {
         self.requests().release_acks();
         self.requests.end_turn();
-        self.replicas.groups.deactivate_flushed();
+        self.cx.finish_batches();
         self.cx.stages.on_turn_end();
+        self.end_activity()
     }
 
     /// Timers fire only here, after all inputs, so a late loop does not take its own delay for a
@@ -95,7 +97,6 @@ impl Shard {
         self.replicas.groups.defer_waking(false);
         self.advance_lifecycle();
         self.wake_due();
-        self.review_groups();
         self.advance_groups();
         self.advance_shutdown();
         self.advance_background();
@@ -108,9 +109,9 @@ impl Shard {
         self.requests().serve_line();
         self.reader().end_turn();
         self.route_events();
-        self.finish_turn();
+        let has_woken = self.finish_turn();
         let deadline = self.next_deadline();
-        self.plan_upkeep(deadline);
+        self.plan_upkeep(if has_woken { now } else { deadline });
     }
 
     fn advance_groups(&mut self) {
@@ -245,6 +246,8 @@ impl Shard {
     /// Submits sealed flushes, up to the limit of writes in flight.
     fn store_sealed(&mut self) {
         let now = self.cx.now;
+        // The host may send to the followers before it starts the write.
+        self.cx.finish_batches();
         while self.peers.is_access_stored()
             && let Some(store) = self.replicas.journal.next_store()
         {

@@ -125,7 +125,8 @@ impl Node {
             config,
             shape,
             topology: None,
-            setup: Setup::default(),
+            // Scripts look at single messages, and drop them.
+            setup: Setup { writes_batches: false, ..Setup::default() },
             reads_catalog: true,
             shard: None,
             now: Nanos(0),

@@ -11,6 +11,7 @@ use ringwood_core::catalog::access::{Certificate, Principal};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
 use ringwood_core::frame::refusal::{Refusal, Stranger};
+use ringwood_core::frame::v2::batch::message_count;
 use ringwood_core::frame::{Frame, Gate, Lane, v2};
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CONNECTION_QUEUE_SIZE_MAX, READER_PATIENCE, STRANGER_COUNT_MAX};
@@ -245,7 +246,7 @@ impl Connections {
         if connection.is_closing() {
             return false;
         }
-        connection.timeouts.on_answered(now);
+        connection.timeouts.on_answered(now, message_count(&frame.head) as u32);
         // Otherwise it is already listed, or will be when its send completes.
         if connection.outbox.is_empty() {
             self.ready.push(id);

@@ -131,9 +131,9 @@ impl Timeouts {
     }
 
     /// Records a queued reply.
-    pub(crate) fn on_answered(&mut self, now: Nanos) {
+    pub(crate) fn on_answered(&mut self, now: Nanos, count: u32) {
         self.active_at = now;
-        self.unanswered = self.unanswered.saturating_sub(1);
+        self.unanswered = self.unanswered.saturating_sub(count);
     }
 
     /// Extends all deadlines by the length of an event loop stall.
@@ -234,9 +234,9 @@ mod tests {
 
         let mut reader = at(Phase::Client);
         reader.on_received(BEGIN, 2, false);
-        reader.on_answered(BEGIN);
+        reader.on_answered(BEGIN, 1);
         assert_eq!(reader.overdue(late, false), None, "one answer is due");
-        reader.on_answered(late);
+        reader.on_answered(late, 1);
         assert_eq!(reader.overdue(late, false), None);
         assert!(is_refused(&reader, late.after(IDLE)));
     }

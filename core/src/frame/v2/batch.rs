@@ -9,11 +9,14 @@
 //!          | kind | zero | body size | payload size | payload sum | zero | body, padded |
 //! ```
 
+mod writer;
+
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkyv::util::AlignedVec;
 
+pub(crate) use self::writer::BatchWriter;
 use super::{REPORTED_KIND, append};
 use crate::frame::header::{FrameHeader, HEADER_SIZE, KIND_AT, MAGIC, padded};
 use crate::frame::refusal::Refusal;
@@ -44,6 +47,37 @@ fn kind_of(code: u8) -> Option<Kind> {
         kind @ Some(Append | AppendEntries | AppendEntriesAck | AppendReply) => kind,
         _ => (code == append::KIND).then_some(Append),
     }
+}
+
+/// The header and the body of each message, if this is the head of a batch that a shard has written.
+#[cfg(feature = "sim")]
+pub(crate) fn messages(head: &[u8]) -> Option<impl Iterator<Item = (FrameHeader, &[u8])>> {
+    let (fixed, mut entries) = head.split_first_chunk::<HEADER_SIZE>()?;
+    if !fixed.starts_with(&MAGIC) || fixed[KIND_AT] != KIND {
+        return None;
+    }
+    let batch = FrameHeader::read_as(REPORTED_KIND, fixed);
+    Some(std::iter::from_fn(move || {
+        let header = entry(&batch, entries)?;
+        let body = &entries[PREFIX_SIZE..][..header.body_size as usize];
+        entries = &entries[PREFIX_SIZE + padded(body.len())..];
+        Some((header, body))
+    }))
+}
+
+/// The number of messages in a frame that a shard has written.
+#[must_use]
+pub fn message_count(head: &[u8]) -> usize {
+    if head.get(KIND_AT) != Some(&KIND) {
+        return 1;
+    }
+    let mut count = 0;
+    let mut at = HEADER_SIZE;
+    while let Some(&[_, _, low, high]) = head.get(at..at + 4) {
+        at += PREFIX_SIZE + padded(u16::from_le_bytes([low, high]).into());
+        count += 1;
+    }
+    count
 }
 
 /// Joins the encoded frames for one connection into batches, in order.
@@ -165,21 +199,25 @@ impl Unpacker {
     }
 
     /// The next message's header, if a batch is open.
+    #[inline]
     pub(in crate::frame) fn header(&self) -> Option<FrameHeader> {
         self.messages.front().map(|(header, _)| *header)
     }
 
     /// That message's body.
+    #[inline]
     pub(in crate::frame) fn body(&self) -> Option<&[u8]> {
         let (header, at) = self.messages.front()?;
         Some(&self.body[*at..at + header.body_size as usize])
     }
 
+    #[inline]
     pub(in crate::frame) fn len(&self) -> usize {
         self.messages.len()
     }
 
     /// Drops the next message, if any.
+    #[inline]
     pub(in crate::frame) fn advance(&mut self) {
         if self.messages.pop_front().is_some() && self.messages.is_empty() {
             self.close();

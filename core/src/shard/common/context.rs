@@ -1,6 +1,7 @@
 //! What every component gets: the time, the configuration, the effect list and counters.
 
 use super::backpressure::Backpressure;
+use super::batches::{Batches, Recipient};
 use super::counters::Counters;
 use super::elections::Elections;
 use super::encoder::Encoder;
@@ -9,9 +10,11 @@ use super::stages::Stages;
 use crate::clocks::{self, Clocks};
 use crate::frame::Lane;
 use crate::frame::message::Body;
+use crate::frame::v2::batch::BatchWriter;
 use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
 use crate::shard::{Config, Effect, Effects, Outgoing, Request, Shape};
 use crate::topology::Topology;
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -40,6 +43,11 @@ pub(crate) struct Context {
     /// What the host has not taken yet.
     pub(crate) requests: VecDeque<Request>,
     pub(crate) encoder: Encoder,
+    /// See [`Setup::writes_batches`](crate::shard::Setup::writes_batches).
+    pub(crate) writes_batches: bool,
+    /// The peers that read batch frames.
+    batch_readers: Vec<NodeId>,
+    batches: Batches,
     pub(crate) pace: Pace,
     pub(crate) backpressure: Backpressure,
     pub(crate) stages: Stages,
@@ -53,6 +61,9 @@ impl Context {
     pub(crate) fn new(now: Nanos, config: Config, topology: Arc<Topology>, shape: Shape) -> Self {
         Self {
             encoder: Encoder::new(config.cluster),
+            writes_batches: false,
+            batch_readers: Vec::new(),
+            batches: Batches::default(),
             stages: Stages::new(now, config.me),
             config,
             topology,
@@ -97,8 +108,63 @@ impl Context {
         self.now.since(self.deadline)
     }
 
+    pub(crate) fn set_reads_batches(&mut self, peer: NodeId, reads_batches: bool) {
+        self.batch_readers.retain(|it| *it != peer);
+        if reads_batches && self.writes_batches {
+            self.batch_readers.push(peer);
+        }
+    }
+
+    /// Adds an effect for a connection, behind the messages that wait in that connection's batch.
+    pub(crate) fn push_in_order(&mut self, effect: Effect) {
+        if !self.batches.is_empty()
+            && let Some(to) = Recipient::of(&effect)
+        {
+            self.batches.finish(to, &mut self.encoder, &mut self.effects);
+        }
+        self.effects.push(effect);
+    }
+
+    /// Turns all batches into effects.
+    #[inline]
+    pub(crate) fn finish_batches(&mut self) {
+        if !self.batches.is_empty() {
+            self.batches.finish_all(&mut self.encoder, &mut self.effects);
+        }
+    }
+
     pub(crate) fn send(&mut self, to: NodeId, lane: Lane, frame: Outgoing) {
-        self.effects.push(Effect::Send { to, lane, frame });
+        self.push_in_order(Effect::Send { to, lane, frame });
+    }
+
+    /// Sends an AppendEntries or its acknowledgement, in a batch if possible. The bulk lane keeps frames for a link that is
+    /// down, and its next connection may lead to an older release.
+    #[inline]
+    pub(crate) fn send_batched<B: Body>(
+        &mut self,
+        to: NodeId,
+        lane: Lane,
+        body: &B,
+        payload: &[Bytes],
+    ) {
+        if lane != Lane::Bulk && self.batch_readers.contains(&to) && BatchWriter::takes(payload) {
+            let to = Recipient::Peer(to, lane);
+            self.batches.push(to, body, payload, &mut self.encoder, &mut self.effects);
+        } else {
+            let frame = self.encoder.frame_with_blocks(body, payload.iter().cloned().collect());
+            self.send(to, lane, frame);
+        }
+    }
+
+    /// Answers an append that has arrived in a batch, which shows that its client reads batches.
+    #[inline]
+    pub(crate) fn reply_batched<B: Body>(&mut self, connection: ConnectionId, body: &B) {
+        if self.writes_batches {
+            let to = Recipient::Client(connection);
+            self.batches.push(to, body, &[], &mut self.encoder, &mut self.effects);
+        } else {
+            self.reply(connection, body);
+        }
     }
 
     pub(crate) fn reply<B: Body>(&mut self, connection: ConnectionId, body: &B) {
@@ -107,7 +173,7 @@ impl Context {
     }
 
     pub(crate) fn reply_frame(&mut self, connection: ConnectionId, frame: Outgoing) {
-        self.effects.push(Effect::Reply { connection, frame, or_busy: None });
+        self.push_in_order(Effect::Reply { connection, frame, or_busy: None });
     }
 
     pub(crate) fn ask(&mut self, request: Request) {

@@ -5,8 +5,8 @@ use bytes::{Bytes, BytesMut};
 use crate::InlineVec;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
-use crate::frame::peer::AppendEntries;
 use crate::frame::v2;
+use crate::frame::v2::batch::BatchWriter;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::ClusterId;
 use crate::limits::FRAME_ALIGN;
@@ -20,19 +20,12 @@ pub(crate) struct Encoder {
     tag: ClusterTag,
     writer: FrameWriter,
     buffer: BytesMut,
-    /// The last AppendEntries, with its payload's size and its head.
-    last: Option<((AppendEntries, usize), Bytes)>,
 }
 
 impl Encoder {
     pub(crate) fn new(cluster: ClusterId) -> Self {
         let tag = ClusterTag::of(cluster);
-        Self {
-            tag,
-            writer: FrameWriter::new(tag),
-            buffer: BytesMut::with_capacity(BUFFER_SIZE),
-            last: None,
-        }
+        Self { tag, writer: FrameWriter::new(tag), buffer: BytesMut::with_capacity(BUFFER_SIZE) }
     }
 
     pub(crate) fn frame<B: Body>(&mut self, body: &B) -> Outgoing {
@@ -43,20 +36,24 @@ impl Encoder {
         Outgoing { head: message.frame(self.tag), payload: InlineVec::new() }
     }
 
-    /// Followers that are up to date get the same frame, which is encoded once.
-    pub(crate) fn append_entries(
-        &mut self,
-        body: AppendEntries,
-        payload: InlineVec<Bytes>,
-    ) -> Outgoing {
-        let key = (body, payload.iter().map(Bytes::len).sum());
-        if let Some((_, head)) = self.last.as_ref().filter(|it| it.0 == key) {
-            let head = head.clone();
-            return Outgoing { head, payload };
+    /// Encodes a message at the end of a batch.
+    #[inline]
+    pub(super) fn add_to<B: Body>(&mut self, batch: &mut BatchWriter, body: &B, payload: &[Bytes]) {
+        batch.push(&mut self.writer, body, payload);
+    }
+
+    /// Empties a batch into a frame.
+    pub(super) fn finish(&mut self, batch: &mut BatchWriter) -> Outgoing {
+        self.make_room(batch.head_size());
+        let payload = batch.finish(self.tag, &mut self.buffer);
+        Outgoing { head: self.buffer.split().freeze(), payload }
+    }
+
+    /// The buffer is reused if no frame refers to it.
+    fn make_room(&mut self, size: usize) {
+        if self.buffer.capacity() < size {
+            self.buffer.reserve(BUFFER_SIZE);
         }
-        let frame = self.frame_with_blocks(&body, payload);
-        self.last = Some((key, frame.head.clone()));
-        frame
     }
 
     /// Encodes a frame without copying its payload.
@@ -67,11 +64,7 @@ impl Encoder {
     ) -> Outgoing {
         let size: usize = payload.iter().map(Bytes::len).sum();
         assert!(size.is_multiple_of(FRAME_ALIGN), "blocks are padded, so no padding follows them");
-        if self.buffer.capacity() < BUFFER_SIZE / 8 {
-            // The buffer is reused if no frame refers to it.
-            self.last = None;
-            self.buffer.reserve(BUFFER_SIZE);
-        }
+        self.make_room(BUFFER_SIZE / 8);
         let claim = PayloadClaim { size: u32::try_from(size).expect("bounded by limits"), sum: 0 };
         self.writer.write_with_payload(body, claim, &mut self.buffer);
         Outgoing { head: self.buffer.split().freeze(), payload }

@@ -2,6 +2,7 @@
 
 mod backoff;
 mod backpressure;
+mod batches;
 mod blocks;
 mod context;
 mod counters;

@@ -62,6 +62,15 @@ impl<T> SlotMap<T> {
         Some(value)
     }
 
+    /// `None` if the slot was removed.
+    #[inline]
+    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
+        match self.entries.get(slot.index as usize) {
+            Some(Some((key, value))) if key.generation == slot.generation => Some(value),
+            _ => None,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -88,10 +97,7 @@ impl<T> std::ops::Index<Slot> for SlotMap<T> {
 
     #[inline]
     fn index(&self, slot: Slot) -> &T {
-        match self.entries.get(slot.index as usize) {
-            Some(Some((key, value))) if key.generation == slot.generation => value,
-            _ => panic!("stale slot"),
-        }
+        self.get(slot).expect("stale slot")
     }
 }
 
@@ -105,12 +111,26 @@ impl<T> std::ops::IndexMut<Slot> for SlotMap<T> {
     }
 }
 
-/// A bit set of slots.
+/// A bit set of slots. A walk skips 4,096 absent slots in one step, so it costs little in a set of few.
 #[derive(Debug, Default)]
 pub(crate) struct SlotSet {
     bits: Vec<u64>,
+    /// Has a bit for each word of `bits` that is not zero.
+    used_words: Vec<u64>,
     generations: Vec<u32>,
     len: u64,
+}
+
+/// The position of the first set bit at or after `from`.
+#[inline]
+fn next_bit(words: &[u64], from: usize) -> Option<usize> {
+    let mut at = from / 64;
+    let mut mask = words.get(at)? & (u64::MAX << (from % 64));
+    while mask == 0 {
+        at += 1;
+        mask = *words.get(at)?;
+    }
+    Some(at * 64 + mask.trailing_zeros() as usize)
 }
 
 /// A position in a [`SlotSet`]. The set may change between two steps.
@@ -123,48 +143,53 @@ impl SlotSet {
     }
 
     #[inline]
-    pub(crate) fn contains(&self, slot: Slot) -> bool {
-        let mask = self.bits.get(slot.index as usize / 64);
-        mask.is_some_and(|mask| mask >> (slot.index % 64) & 1 == 1)
-    }
-
-    #[inline]
     pub(crate) fn insert(&mut self, slot: Slot) {
-        if !self.contains(slot) || self.generations[slot.index as usize] != slot.generation {
-            self.add(slot);
-        }
-    }
-
-    fn add(&mut self, slot: Slot) {
         let index = slot.index as usize;
-        self.len += u64::from(!self.contains(slot));
         if index >= self.generations.len() {
-            self.bits.resize(index / 64 + 1, 0);
-            self.generations.resize(index + 1, 0);
+            self.grow(index);
         }
-        self.bits[index / 64] |= 1 << (index % 64);
+        let (at, bit) = (index / 64, 1 << (index % 64));
+        if self.bits[at] & bit == 0 {
+            self.bits[at] |= bit;
+            self.used_words[at / 64] |= 1 << (at % 64);
+            self.len += 1;
+        }
         self.generations[index] = slot.generation;
     }
 
+    #[cold]
+    fn grow(&mut self, index: usize) {
+        self.bits.resize(index / 64 + 1, 0);
+        self.used_words.resize(index / 64 / 64 + 1, 0);
+        self.generations.resize(index + 1, 0);
+    }
+
     /// Returns whether the slot was in the set.
+    #[inline]
     pub(crate) fn remove(&mut self, slot: Slot) -> bool {
-        let bit = 1 << (slot.index % 64);
-        let mask = self.bits.get_mut(slot.index as usize / 64);
-        let was_in = mask.is_some_and(|mask| std::mem::replace(mask, *mask & !bit) & bit != 0);
-        self.len -= u64::from(was_in);
-        was_in
+        let (at, bit) = (slot.index as usize / 64, 1 << (slot.index % 64));
+        let Some(word) = self.bits.get_mut(at).filter(|it| **it & bit != 0) else {
+            return false;
+        };
+        *word &= !bit;
+        if *word == 0 {
+            self.used_words[at / 64] &= !(1 << (at % 64));
+        }
+        self.len -= 1;
+        true
     }
 
     #[inline]
     pub(crate) fn next(&self, cursor: &mut Cursor) -> Option<Slot> {
-        if self.len == 0 {
-            return None;
-        }
+        if self.len == 0 { None } else { self.search(cursor) }
+    }
+
+    fn search(&self, cursor: &mut Cursor) -> Option<Slot> {
         let mut at = cursor.0 / 64;
         let mut mask = self.bits.get(at)? & (u64::MAX << (cursor.0 % 64));
-        while mask == 0 {
-            at += 1;
-            mask = *self.bits.get(at)?;
+        if mask == 0 {
+            at = next_bit(&self.used_words, at + 1)?;
+            mask = self.bits[at];
         }
         let index = at * 64 + mask.trailing_zeros() as usize;
         cursor.0 = index + 1;
@@ -259,13 +284,14 @@ mod tests {
     fn a_set_yields_its_slots_in_order() {
         let (mut set, mut cursor) = (SlotSet::default(), Cursor::default());
         assert_eq!(set.next(&mut cursor), None);
-        for index in [700, 0, 63, 64, 5, 127] {
+        for index in [700, 0, 63, 64, 5, 127, 300, 9_000] {
             set.insert(Slot::at(index));
         }
         set.remove(Slot::at(5));
+        set.remove(Slot::at(300));
         set.remove(Slot::at(9999));
         let slots = std::iter::from_fn(|| set.next(&mut cursor));
-        assert!(slots.eq([0, 63, 64, 127, 700].map(Slot::at)));
+        assert!(slots.eq([0, 63, 64, 127, 700, 9_000].map(Slot::at)));
     }
 
     #[test]

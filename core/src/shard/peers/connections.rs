@@ -118,6 +118,7 @@ impl Peers<'_> {
                     return self.refuse(connection, reason, &detail);
                 }
                 self.peers.handshake.on_accepted(node, expect);
+                self.cx.set_reads_batches(node, self.peers.speaks_v2(node));
                 self.on_cluster_state(connection, state);
                 if version >= v2::VERSION {
                     let accept = v2::Message::Accept(v2::Accept { node: self.cx.config.me.0 });
@@ -129,7 +130,7 @@ impl Peers<'_> {
                     self.peers.events.push_back(PeerEvent::Restarted(node));
                 }
                 for old in self.peers.sessions.superseded(connection, has_restarted) {
-                    self.cx.effects.push(Effect::Close(old));
+                    self.cx.push_in_order(Effect::Close(old));
                     self.detach(old);
                     if !has_restarted {
                         self.peers.sessions.replace(old, node);
@@ -193,7 +194,7 @@ impl Peers<'_> {
         }
         let body = Refused { reason: reason.code(), detail: detail.as_bytes().to_vec() };
         self.cx.reply(connection, &body);
-        self.cx.effects.push(Effect::Close(connection));
+        self.cx.push_in_order(Effect::Close(connection));
         self.detach(connection);
     }
 
@@ -215,7 +216,7 @@ impl Peers<'_> {
     /// Closes the connections of nodes that no longer share a log with this shard.
     pub(super) fn close_unlinked(&mut self) {
         for connection in self.peers.sessions.peers_other_than(&self.peers.nodes) {
-            self.cx.effects.push(Effect::Close(connection));
+            self.cx.push_in_order(Effect::Close(connection));
             self.detach(connection);
         }
     }

@@ -11,7 +11,7 @@ use crate::log::journal::Journal;
 use crate::shard::replicas::{Group, Point};
 
 /// Consecutive blocks, each validated or from this shard's own memory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Found {
     /// Index and term of the block before the first.
     pub(crate) prev_index: Index,

@@ -1,19 +1,41 @@
 //! Calls a group's Raft and handles its outputs.
 
-use super::group::{Replicate, Stopped};
+use super::group::Stopped;
+use super::held::{Content, Message};
 use super::wire::encode_message;
 use super::{RaftEvent, Replicas};
 use crate::frame::Lane;
-use crate::id::{Lsn, NodeId, Term};
-use crate::raft::{self, After, Outbox, Output, Raft};
-use crate::shard::Effect;
-use crate::shard::common::{Cursor, Slot};
+use crate::id::{Index, Lsn, NodeId, Term};
+use crate::raft::{self, After, Outbox, Output, Progress, Raft};
+use crate::shard::Outgoing;
+use crate::shard::common::{Context, Cursor, Slot};
 
 /// Held messages are deduplicated beyond this many, plus two per group.
 const HELD_DEDUP_THRESHOLD: usize = 64;
 
 /// The LSN passed to Raft calls that must not persist anything.
 const NO_RUN: Lsn = Lsn(u64::MAX);
+
+/// An AppendEntries that Raft has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replicate {
+    pub(crate) slot: Slot,
+    pub(crate) to: NodeId,
+    pub(crate) term: Term,
+    pub(crate) prev_index: Index,
+    pub(crate) prev_term: Term,
+    /// First and last index to send; an empty probe has `last < first`.
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+}
+
+#[inline]
+fn send(cx: &mut Context, to: NodeId, content: Content) {
+    match content {
+        Content::Ack(ack) => cx.send_batched(to, Lane::Control, &ack, &[]),
+        Content::Frame(lane, frame) => cx.send(to, lane, *frame),
+    }
+}
 
 impl Replicas<'_> {
     /// For calls that may persist hard state. If the journal is full, the call is dropped like a
@@ -49,13 +71,12 @@ impl Replicas<'_> {
     }
 
     fn call_raft(&mut self, slot: Slot, lsn: Lsn, call: impl FnOnce(&mut Raft, &mut Outbox)) {
-        // Replication needs the peers' liveness only once per turn.
-        let is_repeat =
-            self.replicas.groups.defers_waking() && self.replicas.groups[slot].is_dirty();
+        // Only timers, votes and transfers depend on the peers' liveness, and waking is not deferred for those.
+        let needs_liveness = !self.replicas.groups.defers_waking();
         let group = &mut self.replicas.groups[slot];
         group.on_raft_called();
         let raft = group.raft_mut();
-        if !is_repeat {
+        if needs_liveness {
             self.replicas.quiescence.apply_to(slot, raft);
         }
         self.replicas.outbox.lsn = lsn;
@@ -129,25 +150,25 @@ impl Replicas<'_> {
                 };
                 let durable = self.reportable_lsn(durable);
                 let group = &self.replicas.groups[slot];
-                let frame = encode_message(
+                let content = encode_message(
                     &mut self.cx.encoder,
                     group.id(),
                     group.raft(),
                     message,
                     durable,
                 );
-                let effect = Effect::Send { to, lane: Lane::Control, frame };
                 match after {
                     After::Stored(lsn) if lsn >= self.replicas.journal.durable() => {
-                        self.hold(lsn, effect)
+                        self.hold(Message { lsn, to, content })
                     }
-                    After::Stored(_) | After::Now => self.cx.effects.push(effect),
+                    After::Stored(_) | After::Now => send(self.cx, to, content),
                 }
             }
-            Output::Replicate { to, term, prev_index, prev_term, first, last, .. } => self
-                .replicas
-                .groups[slot]
-                .queue_replicate(Replicate { to, term, prev_index, prev_term, first, last }),
+            Output::Replicate { to, term, prev_index, prev_term, first, last, .. } => {
+                self.replicas.groups.on_sent(self.cx.now, slot, to, last);
+                let replicate = Replicate { slot, to, term, prev_index, prev_term, first, last };
+                self.replicas.replicates.push(replicate);
+            }
             Output::CatchUp { to, next } => self.emit(slot, RaftEvent::CatchUp { to, next }),
             Output::BecameLeader { .. } => {
                 self.replicas.groups.apply_tuning(slot);
@@ -185,11 +206,31 @@ impl Replicas<'_> {
         }
     }
 
-    /// Holds an effect until the flush at `lsn` is durable. Deduplication bounds the list while
-    /// peers retry against a stalled disk.
-    pub(crate) fn hold(&mut self, lsn: Lsn, effect: Effect) {
+    /// Holds a message until its flush is durable. Deduplication bounds the list while peers retry against a stalled disk.
+    fn hold(&mut self, message: Message) {
         let limit = HELD_DEDUP_THRESHOLD + 2 * self.replicas.groups.len();
-        self.replicas.held.push(lsn, effect, limit);
+        self.replicas.held.push(message, limit);
+    }
+
+    /// Sends a frame once the flush at `lsn` is durable.
+    pub(crate) fn send_after(&mut self, lsn: Lsn, to: NodeId, lane: Lane, frame: Outgoing) {
+        self.hold(Message { lsn, to, content: Content::Frame(lane, Box::new(frame)) });
+    }
+
+    /// Passes a follower's reply to Raft. A reply ends a backoff, so the timer of a group that has one must be set again.
+    #[inline]
+    pub(crate) fn pass_reply(
+        &mut self,
+        slot: Slot,
+        from: NodeId,
+        term: Term,
+        call: impl FnOnce(&mut Raft, &mut Outbox),
+    ) {
+        if self.replicas.groups[slot].raft().progress(from).is_some_and(Progress::is_backed_off) {
+            self.replicas.groups.wake(slot);
+        }
+        self.replicas.groups.on_reply();
+        self.pass_to_raft(slot, term, call);
     }
 
     /// Writes the hard state with its loss flags, and returns the LSN; `None` if the journal is
@@ -228,8 +269,9 @@ impl Replicas<'_> {
     /// Sends the held messages whose flush is durable.
     pub(crate) fn release_held(&mut self, durable: Lsn) {
         if !self.replicas.held.list.is_empty() {
-            let released = self.replicas.held.release(durable);
-            self.cx.effects.list.extend(released);
+            for message in self.replicas.held.release(durable) {
+                send(self.cx, message.to, message.content);
+            }
         }
     }
 
@@ -251,7 +293,7 @@ impl Replicas<'_> {
         self.end_epoch();
         self.replicas.groups[slot].on_diverged(stopped);
         self.resign(slot);
-        self.replicas.groups[slot].drop_replicates();
+        self.replicas.replicates.retain(|it| it.slot != slot);
         self.emit(slot, RaftEvent::Diverged);
     }
 }

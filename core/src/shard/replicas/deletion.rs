@@ -35,7 +35,7 @@ impl Replicas<'_> {
         self.resign(slot);
         // The leader must not take this node's heartbeats for the replica's.
         self.end_epoch();
-        self.replicas.groups[slot].drop_replicates();
+        self.replicas.replicates.retain(|it| it.slot != slot);
         self.replicas.groups.retire(slot);
     }
 

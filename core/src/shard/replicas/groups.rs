@@ -4,8 +4,9 @@
 //! skip it. It wakes when it is borrowed mutably, when its deadline passes, or when the journal needs
 //! the space of its blocks. A component that changes its own state for a group must wake the group.
 //!
-//! While waking is deferred, a mutable borrow leaves a group asleep. It only becomes *active* until its Raft is
-//! flushed and needs no write, and *unreviewed* until its sleep is planned again.
+//! While waking is deferred, a mutable borrow leaves a group asleep. It only becomes *active* until its Raft is flushed
+//! and needs no write. An ordinary append thus changes no timer. It can give a sleeping group work in two ways: a peer
+//! does not [acknowledge](super::unacknowledged) it in time, or the log reaches the size that its [`Sleep`] names.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 
 use super::beats::BeatSchedule;
 use super::group::Group;
-use crate::id::{GroupId, Lsn, Nanos, NodeId};
+use super::unacknowledged::{Sent, Unacknowledged};
+use crate::id::{GroupId, Index, Lsn, Nanos, NodeId};
 use crate::raft::Configuration;
 use crate::raft::{Membership, Raft, Timeouts};
 use crate::shard::common::{Cursor, Slot, SlotMap, SlotQueue, SlotSet};
@@ -24,6 +26,8 @@ use crate::{IdMap, InlineVec};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sleep {
     pub(crate) until: Nanos,
+    /// The sleep is planned again once the unsegmented size has reached this.
+    pub(crate) size_limit: u64,
     pub(crate) sizes: Sizes,
 }
 
@@ -58,6 +62,14 @@ pub(crate) struct Tuning {
 }
 
 impl Tuning {
+    /// The shortest retransmission timeout that any group has for this peer.
+    fn resend_limit(&self, peer: NodeId) -> Nanos {
+        let round_trip = self.round_trips.get(&peer).copied().unwrap_or_default();
+        let shared = self.timeouts.iter().filter(|(members, _)| members.contains(&peer));
+        let shortest = shared.map(|(_, timeouts)| timeouts.resend_to(round_trip)).min();
+        shortest.unwrap_or(Timeouts::DEFAULT.resend_to(round_trip))
+    }
+
     fn apply_to(&self, raft: &mut Raft) {
         let Some((members, timeouts)) = self.timeouts.get_key_value(raft.membership().members())
         else {
@@ -84,15 +96,24 @@ enum Attention {
     Awake,
 }
 
+/// The fields keep their order, so that those which an append uses share few cache lines with [`Group`]'s.
 #[derive(Debug)]
+#[repr(C)]
 struct Scheduled {
-    group: Group,
     attention: Attention,
-    sleep: Option<Sleep>,
-    /// Its entry in `Groups::distinct`.
-    members: Option<Arc<(NodeId, Configuration)>>,
     /// The version of the tuning that its Raft has.
     tuned_in: u64,
+    sleep: Option<Sleep>,
+    group: Group,
+    /// Its entry in `Groups::distinct`.
+    members: Option<Arc<(NodeId, Configuration)>>,
+}
+
+/// Whether a group still leads, and waits for the peer to acknowledge this message.
+#[inline]
+fn is_awaited(list: &SlotMap<Scheduled>, peer: NodeId, sent: &Sent) -> bool {
+    let progress = list.get(sent.slot).and_then(|it| it.group.raft().progress(peer));
+    progress.is_some_and(|it| it.matched() < sent.last)
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +125,9 @@ pub(crate) struct Groups {
     awake: SlotSet,
     /// Includes the groups that are awake.
     active: SlotSet,
-    unreviewed: SlotSet,
+    unacknowledged: Unacknowledged,
+    /// A follower has replied in this turn.
+    has_replies: bool,
     /// What a mutable borrow gives a group.
     on_borrow: Attention,
     beats: BeatSchedule,
@@ -150,7 +173,6 @@ impl Groups {
         self.release_members(slot);
         self.awake.remove(slot);
         self.active.remove(slot);
-        self.unreviewed.remove(slot);
         self.beats.remove(slot);
         self.floors.set(slot, SlotQueue::NEVER);
         self.list.remove(slot);
@@ -239,35 +261,82 @@ impl Groups {
         self.on_borrow == Attention::Active
     }
 
-    pub(crate) fn unreviewed_count(&self) -> u64 {
-        self.unreviewed.len()
+    /// Records an AppendEntries. A group that is awake gets its own timer when it falls asleep.
+    #[inline]
+    pub(super) fn on_sent(&mut self, now: Nanos, slot: Slot, peer: NodeId, last: Index) {
+        if self.list[slot].attention == Attention::Active {
+            let limit = || self.tuning.resend_limit(peer);
+            self.unacknowledged.push(peer, Sent { at: now, slot, last }, limit);
+        }
+    }
+
+    /// Call it at the end of a turn, while the groups that got acknowledgements are in the processor's cache.
+    #[inline]
+    pub(crate) fn drop_acknowledged(&mut self) {
+        if std::mem::take(&mut self.has_replies) {
+            self.unacknowledged.drop_answered(|peer, sent| is_awaited(&self.list, peer, sent));
+        }
+    }
+
+    pub(super) fn on_reply(&mut self) {
+        self.has_replies = true;
+    }
+
+    /// A group for which a peer has missed its time limit.
+    pub(crate) fn take_overdue(&mut self, now: Nanos) -> Option<Slot> {
+        while let Some((peer, sent)) = self.unacknowledged.take_overdue(now) {
+            if is_awaited(&self.list, peer, &sent) {
+                return Some(sent.slot);
+            }
+        }
+        None
+    }
+
+    /// When the next peer misses its time limit, unless it answers.
+    pub(crate) fn acknowledgement_deadline(&self) -> Option<Nanos> {
+        self.unacknowledged.deadline()
+    }
+
+    /// Whether the peer's time limit covers a message of this group.
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_timed_by_peer(&self, slot: Slot, peer: NodeId) -> bool {
+        self.unacknowledged.has(peer, slot)
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn is_unreviewed(&self, slot: Slot) -> bool {
-        self.unreviewed.contains(slot)
+    pub(crate) fn is_active(&self, slot: Slot) -> bool {
+        self.list[slot].attention != Attention::None
     }
 
-    /// The next group whose sleep the caller must plan again.
-    pub(crate) fn take_unreviewed(&mut self, cursor: &mut Cursor) -> Option<Slot> {
-        let slot = self.unreviewed.next(cursor)?;
-        self.unreviewed.remove(slot);
-        match self.list[slot].attention {
-            Attention::None => self.list[slot].group.raft_mut().passed_over(self.durable),
-            _ => self.wake(slot),
+    /// Ends a turn for an active group, which stays active until it is flushed. Returns true if the group has reached its
+    /// size limit. The caller must then plan its sleep again.
+    #[inline]
+    pub(crate) fn end_activity(&mut self, slot: Slot) -> bool {
+        let Scheduled { attention, sleep: Some(sleep), group, .. } = &mut self.list[slot] else {
+            return false;
+        };
+        assert!(*attention == Attention::Active, "an active group that sleeps is not awake");
+        let has_grown = group.has_grown();
+        if has_grown {
+            self.sleeping -= sleep.sizes;
+            sleep.sizes = group.sizes();
+            self.sleeping += sleep.sizes;
         }
-        Some(slot)
+        if !group.is_flushed() {
+            return false;
+        }
+        group.on_sizes_counted();
+        *attention = Attention::None;
+        self.active.remove(slot);
+        has_grown && sleep.sizes.unsegmented >= sleep.size_limit
     }
 
-    /// Call it at the end of a turn.
-    pub(crate) fn deactivate_flushed(&mut self) {
-        let mut cursor = Cursor::default();
-        while let Some(slot) = self.active.next(&mut cursor) {
-            let entry = &mut self.list[slot];
-            if entry.attention == Attention::Active && entry.group.is_flushed() {
-                entry.attention = Attention::None;
-                self.active.remove(slot);
-            }
+    /// Gives a sleeping group's Raft the timeouts and the durable LSN, without waking it.
+    pub(crate) fn update_sleeper(&mut self, slot: Slot) {
+        self.apply_tuning(slot);
+        let entry = &mut self.list[slot];
+        if entry.attention == Attention::None {
+            entry.group.raft_mut().passed_over(self.durable);
         }
     }
 
@@ -308,6 +377,7 @@ impl Groups {
         }
         self.tuning = tuning;
         self.tuning_version += 1;
+        self.unacknowledged.set_limits(|peer| self.tuning.resend_limit(peer));
         let mut cursor = Cursor::default();
         while let Some(slot) = self.next_awake(&mut cursor) {
             self.apply_tuning(slot);
@@ -358,12 +428,11 @@ impl Groups {
             self.apply_tuning(slot);
         }
         if attention == Attention::Active {
-            return self.unreviewed.insert(slot);
+            return;
         }
         self.list[slot].sleep = None;
         self.sleeping -= sleep.sizes;
         self.awake.insert(slot);
-        self.unreviewed.remove(slot);
         self.deadlines.set(slot, SlotQueue::NEVER);
     }
 
@@ -374,6 +443,7 @@ impl Groups {
         }
         self.sleeping += sleep.sizes;
         self.list[slot].attention = Attention::None;
+        self.list[slot].group.on_sizes_counted();
         self.awake.remove(slot);
         self.active.remove(slot);
         self.deadlines.set(slot, sleep.until.0);

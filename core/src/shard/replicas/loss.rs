@@ -3,7 +3,6 @@
 use super::{Replicas, ReplicasState};
 use crate::id::{Lsn, NodeId};
 use crate::log::Doubt;
-use crate::shard::Effect;
 
 impl Replicas<'_> {
     /// The disk does not show which logs lost writes, so all become unsure.
@@ -31,8 +30,7 @@ impl Replicas<'_> {
             self.replicas.journal.set_doubt(group, doubt);
         }
         // Promises made before the loss was known must not be sent.
-        let is_sent = |effect: &Effect| matches!(effect, Effect::Send { .. });
-        self.replicas.held.discard(is_sent);
+        self.replicas.held.clear();
     }
 
     /// The durable LSN to report. After a loss it is 0 until the loss is recorded durably, so that

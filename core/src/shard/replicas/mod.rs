@@ -20,13 +20,15 @@ mod members;
 mod propose;
 mod quiescence;
 mod segment_map;
+mod unacknowledged;
 mod window_index;
 mod wire;
 
+pub(super) use consensus::Replicate;
 pub(super) use fullness::Fullness;
 pub(super) use gaps::{GapStage, Gaps};
 pub(super) use group::extent::Extent;
-pub(super) use group::{Group, Replicate, Stopped};
+pub(super) use group::{Group, Stopped};
 pub(super) use groups::{Sizes, Sleep, Tuning};
 pub(super) use intake::is_busy;
 pub(super) use members::configuration_of;
@@ -100,6 +102,8 @@ pub(super) struct ReplicasState {
     deletions: VecDeque<Deletion>,
     /// When any group's term last changed.
     pub(super) term_changed_at: Nanos,
+    /// The AppendEntries to send once this turn's flush is sealed.
+    pub(super) replicates: Vec<Replicate>,
     outbox: Outbox,
     held: Held,
     /// The group whose block is being built. Its Raft is not called until the block is closed.
@@ -125,6 +129,7 @@ impl ReplicasState {
             is_reclaim_due: true,
             leadership: BTreeMap::new(),
             term_changed_at: Nanos(0),
+            replicates: Vec::new(),
             outbox: Outbox::default(),
             held: Held::default(),
             deletions: VecDeque::new(),
@@ -196,7 +201,7 @@ impl ReplicasState {
     pub(super) fn assert_invariants(&self) {
         let durable = self.journal.durable();
         assert!(
-            self.held.list.iter().all(|(lsn, _)| *lsn >= durable),
+            self.held.list.iter().all(|it| it.lsn >= durable),
             "a durable message is still held"
         );
         let builder = self.open_block.map(|slot| &self.groups[slot]);

@@ -1,5 +1,7 @@
 //! Converts Raft's messages to and from frames.
 
+use super::held::Content;
+use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::frame::message::Message;
 use crate::frame::peer::{AppendEntriesAck, StateReport, TimeoutNow, VoteReply, VoteRequest};
@@ -19,9 +21,9 @@ pub(super) fn encode_message(
     raft: &Raft,
     message: raft::Message,
     durable: Lsn,
-) -> Outgoing {
+) -> Content {
     let (group, durable_through) = (group.0, durable.0);
-    match message {
+    let frame = match message {
         raft::Message::VoteRequest { pre, transfer, term, last_index, last_term } => {
             encoder.frame(&VoteRequest {
                 group,
@@ -40,8 +42,8 @@ pub(super) fn encode_message(
             voter_term: voter_term.0,
             durable_through,
         }),
-        raft::Message::AppendAck { term, matched, index, conflict_term, prev_index } => encoder
-            .frame(&AppendEntriesAck {
+        raft::Message::AppendAck { term, matched, index, conflict_term, prev_index } => {
+            return Content::Ack(AppendEntriesAck {
                 group,
                 matched: u8::from(matched),
                 term: term.0,
@@ -49,7 +51,8 @@ pub(super) fn encode_message(
                 conflict_term: conflict_term.0,
                 prev_index: prev_index.0,
                 durable_through,
-            }),
+            });
+        }
         raft::Message::TimeoutNow { term } => encoder.frame(&TimeoutNow { group, term: term.0 }),
         raft::Message::StateReport(report) => encode_report(
             encoder,
@@ -66,7 +69,8 @@ pub(super) fn encode_message(
                 is_reply: u8::from(report.is_reply),
             },
         ),
-    }
+    };
+    Content::Frame(Lane::Control, Box::new(frame))
 }
 
 /// The Raft message in a frame, if it holds one.

@@ -88,8 +88,9 @@ impl Replication<'_> {
                 round: body_ack.round.to_native(),
                 durable: Index(body_ack.durable.to_native()),
             };
-            self.replicas()
-                .pass_to_raft(slot, ack.term, |raft, out| raft.on_beat_ack(now, from, &ack, out));
+            self.replicas().pass_reply(slot, from, ack.term, |raft, out| {
+                raft.on_beat_ack(now, from, &ack, out)
+            });
             self.replicas.groups[slot].on_beat_acknowledged(from, &ack, read_lease);
             let raft = self.replicas.groups[slot].raft();
             if let Some(beat) = raft.beat()

@@ -58,7 +58,7 @@ impl Replication<'_> {
         let step = |raft: &mut Raft, out: &mut Outbox| raft.step(now, from, message, out);
         match message {
             raft::Message::AppendAck { term, .. } => {
-                self.replicas().pass_to_raft(slot, term, step);
+                self.replicas().pass_reply(slot, from, term, step);
             }
             raft::Message::VoteRequest { pre: false, .. } => {
                 let round_trip = self.peers.liveness.round_trip(from);

@@ -6,33 +6,37 @@ use crate::InlineVec;
 use crate::bugs::{self, Bug};
 use crate::frame::Lane;
 use crate::id::{Index, NodeId};
+use crate::limits::FRAME_PAYLOAD_SIZE_MAX;
 use crate::raft::Progress;
-use crate::shard::common::{Cursor, Slot};
+use crate::shard::common::Slot;
 use crate::shard::reader::{Found, Recipient, cached};
 use crate::shard::replicas::Replicate;
 
 impl Replication<'_> {
     /// Call it after the flush is sealed.
     pub(crate) fn send_replicates(&mut self) {
-        let mut cursor = Cursor::default();
-        while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
-            if self.replicas.groups[slot].has_replicates() {
-                self.send_replicates_of(slot);
+        if self.replicas.replicates.is_empty() {
+            return;
+        }
+        let mut replicates = std::mem::take(&mut self.replicas.replicates);
+        // Followers that are up to date get the same blocks, which are looked up once.
+        for same in
+            replicates.chunk_by(|a, b| (a.slot, a.first, a.last) == (b.slot, b.first, b.last))
+        {
+            let mut found = None;
+            for replicate in same {
+                self.send_replicate(replicate, &mut found);
             }
         }
+        assert!(self.replicas.replicates.is_empty(), "sending queues no AppendEntries");
+        replicates.clear();
+        self.replicas.replicates = replicates;
     }
 
-    fn send_replicates_of(&mut self, slot: Slot) {
-        let replicates = self.replicas.groups[slot].take_replicates();
-        for replicate in &replicates {
-            self.send_replicate(slot, replicate);
-        }
-        self.replicas.groups[slot].on_replicates_sent(replicates);
-    }
-
-    fn send_replicate(&mut self, slot: Slot, replicate: &Replicate) {
+    /// `found` holds the blocks of the previous frame for the same range.
+    fn send_replicate(&mut self, replicate: &Replicate, found: &mut Option<Found>) {
         let now = self.cx.now;
-        let &Replicate { to, term, prev_index, prev_term, mut first, last } = replicate;
+        let &Replicate { slot, to, term, prev_index, prev_term, mut first, last } = replicate;
         let group = &self.replicas.groups[slot];
         let is_over = group.raft().term() != term || !group.raft().is_leader();
         if is_over && !bugs::is_on(Bug::SendAfterStepDown) {
@@ -45,14 +49,16 @@ impl Replication<'_> {
                 true => Lane::Bulk,
                 false => Lane::Data,
             };
-            self.transfer().send_blocks(slot, to, lane, found);
+            self.transfer().send_blocks(slot, to, lane, &found);
             return;
         }
         // A large window needs several frames.
         while first <= last {
-            let group = &self.replicas.groups[slot];
-            let size_max = crate::limits::FRAME_PAYLOAD_SIZE_MAX;
-            let Some(found) = cached(group, &self.replicas.journal, first, last, size_max) else {
+            if found.as_ref().is_none_or(|it| it.first != first) {
+                let group = &self.replicas.groups[slot];
+                *found = cached(group, &self.replicas.journal, first, last, FRAME_PAYLOAD_SIZE_MAX);
+            }
+            let Some(found) = found else {
                 self.replicas().notify_raft(slot, |raft, out| {
                     raft.missed(now, to, first, out);
                 });

@@ -174,6 +174,7 @@ impl Requests<'_> {
         let ack = Ack {
             connection,
             request,
+            is_batched: frame.is_batched(),
             arrival: self.cx.stages.on_append(self.cx.now, header.record_count, Waited::of(frame)),
             ..Ack::default()
         };
@@ -491,7 +492,11 @@ impl Requests<'_> {
             durability: Durability::Quorum.code(),
             ..AppendReply::default()
         };
-        self.cx.reply(ack.connection, &reply);
+        if ack.is_batched {
+            self.cx.reply_batched(ack.connection, &reply);
+        } else {
+            self.cx.reply(ack.connection, &reply);
+        }
     }
 }
 

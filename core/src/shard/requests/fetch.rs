@@ -363,7 +363,7 @@ impl Requests<'_> {
             payload.insert(0, stability.encode().into());
         }
         let effect = reply.into_effect(Some(payload), &mut self.cx.encoder);
-        self.cx.effects.push(effect);
+        self.cx.push_in_order(effect);
         self.continue_subscription(slot, request);
     }
 

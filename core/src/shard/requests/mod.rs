@@ -49,31 +49,32 @@ use upload::Uploads;
 /// The delay that a busy shard suggests before a retry.
 const RETRY_AFTER_US: u32 = 5_000;
 
-/// The pending requests of one log.
+/// The pending requests of one log. The fields keep their order: a commit looks at those up to `uploads`.
 #[derive(Debug, Default)]
+#[repr(C)]
 struct Waiters {
     /// Appends of this leadership that wait for their commit, by ascending index.
     acks: VecDeque<Ack>,
-    delayed: throttle::DelayedAcks,
-    retried: Retries,
-    readmissions: Readmissions,
+    /// The log's start when its trimmed blocks were last dropped from the read cache.
+    cache_start: Offset,
+    tier: Option<Box<TierWork>>,
     /// Long polls at the end of the log.
     waiting: Vec<FetchRequest>,
+    trimming: Vec<TrimWait>,
+    retried: Retries,
+    delayed: throttle::DelayedAcks,
+    uploads: Uploads,
+    readmissions: Readmissions,
     /// Linearizable fetches that wait for a quorum, by read id.
     reading: BTreeMap<u64, FetchRequest>,
     /// Replies to appends that wait for a quorum, by read id.
     confirming: BTreeMap<u64, (Ack, Confirmed)>,
-    trimming: Vec<TrimWait>,
-    uploads: Uploads,
     expiry: Expiry,
-    tier: Option<Box<TierWork>>,
     imported: import::Fragments,
     /// The last block without records that this leader wrote for a client.
     control: Index,
     /// The end offset at the last eviction of idle producers.
     swept_end: Offset,
-    /// The log's start when its trimmed blocks were last dropped from the read cache.
-    cache_start: Offset,
 }
 
 #[derive(Debug, Default)]
@@ -216,11 +217,13 @@ impl Requests<'_> {
             self.requests.committed_tiers.push(self.replicas.groups[slot].id());
         }
         let start = self.replicas.groups[slot].trims().start();
-        if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start
-            && !bugs::is_on(Bug::CacheServesTrimmed)
-        {
-            let log = self.replicas.groups[slot].id();
-            self.replicas.journal.cache.drop_before(log, start);
+        if std::mem::replace(&mut self.requests.logs[slot].cache_start, start) != start {
+            // The log may have segments to delete.
+            self.replicas.groups.wake(slot);
+            if !bugs::is_on(Bug::CacheServesTrimmed) {
+                let log = self.replicas.groups[slot].id();
+                self.replicas.journal.cache.drop_before(log, start);
+            }
         }
         self.wake_waiting(slot);
     }

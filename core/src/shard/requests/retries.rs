@@ -15,6 +15,8 @@ pub(super) struct Ack {
     pub(super) offset: Offset,
     /// About the bytes that it added to the journal; 0 for a retry or a request without records.
     pub(super) size: u32,
+    /// The request has arrived in a batch frame.
+    pub(super) is_batched: bool,
     pub(super) arrival: Arrival,
 }
 

@@ -129,6 +129,9 @@ impl Requests<'_> {
 
     /// Answers the trims that are committed.
     pub(super) fn settle_trims(&mut self, slot: Slot, index: Index) {
+        if self.requests.logs[slot].trimming.is_empty() {
+            return;
+        }
         let is_done = |wait: &mut TrimWait| wait.index <= index;
         let done: Vec<TrimWait> =
             self.requests.logs[slot].trimming.extract_if(.., is_done).collect();

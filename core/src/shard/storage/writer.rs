@@ -121,16 +121,38 @@ impl Writer {
         is_busy && last.is_some_and(|last| last.header.segment == number)
     }
 
+    /// The waiting bytes from which a write is considered.
+    fn write_size(&self, shape: &Shape) -> u64 {
+        match self.waits_below {
+            0 => shape.segment_write_size as u64,
+            size => size,
+        }
+    }
+
+    /// The unsegmented size below which commits change neither [`is_idle`](Self::is_idle) nor
+    /// [`evictable_from`](Self::evictable_from), unless they move the log's start.
+    pub(crate) fn size_limit(&self, group: &Group, shape: &Shape) -> u64 {
+        let start = group.trims().start();
+        if start > Offset(0) && group.end_offset() <= start {
+            // The next blocks may be trimmed already, and are then discarded.
+            return 0;
+        }
+        if !matches!(self.stage, Stage::Idle) {
+            return u64::MAX;
+        }
+        if group.unsegmented_size() == 0 && self.waits_below == 0 {
+            // The first block that commits is the first that the journal can evict.
+            return 1;
+        }
+        self.write_size(shape)
+    }
+
     /// Whether there is no work until the log grows or `evict_below` passes its blocks.
     pub(crate) fn is_idle(&self, group: &Group, shape: &Shape, evict_below: Lsn) -> bool {
         if group.has_trimmed_segment() || self.discardable(group).is_some() {
             return false;
         }
-        let size_max = match self.waits_below {
-            0 => shape.segment_write_size as u64,
-            size => size,
-        };
-        let is_small = group.unsegmented_size() < size_max && !self.is_roll_due;
+        let is_small = group.unsegmented_size() < self.write_size(shape) && !self.is_roll_due;
         let must_evict =
             evict_below > Lsn(0) && self.evictable_from(group).is_some_and(|lsn| lsn < evict_below);
         match &self.stage {

@@ -346,7 +346,7 @@ impl Transfer<'_> {
             ReadResult::Found(found) => {
                 let size = size as u64;
                 let last = BlockId { index: found.last, term: found.last_term() };
-                self.send_blocks(slot, peer, Lane::Bulk, found);
+                self.send_blocks(slot, peer, Lane::Bulk, &found);
                 self.transfer.chunks.sent.push(Sent {
                     slot,
                     peer,

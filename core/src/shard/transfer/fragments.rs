@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use super::Transfer;
 use crate::InlineVec;
 use crate::frame::payload::Payload;
@@ -15,7 +17,6 @@ use crate::id::{GroupId, Index, NodeId, Term};
 use crate::limits::FRAGMENT_COUNT_MAX;
 use crate::log::block::scattered::ScatteredBlock;
 use crate::log::block::{BlockHeader, blocks};
-use crate::shard::Effect;
 use crate::shard::common::Slot;
 use crate::shard::reader::Found;
 
@@ -163,19 +164,23 @@ impl Fragments {
         self.reported.extend(fragments.map(|fragment| (from, fragment)));
     }
 
-    /// Omits what a peer has of the first block, and returns the byte count. A report is used once.
-    pub(super) fn omit(&mut self, to: NodeId, group: GroupId, found: &mut Found) -> u32 {
+    /// The blocks without what a peer has reported of the first, if it has. A report is used once.
+    pub(super) fn omit(&mut self, to: NodeId, group: GroupId, found: &Found) -> Option<Rest> {
         let matches = |(peer, fragment): &(NodeId, Fragment)| {
             (*peer, fragment.group, fragment.index) == (to, group.0, found.first.0)
         };
-        match self.reported.iter().position(matches) {
-            Some(at) if !found.slices.is_empty() => {
-                let (_, fragment) = self.reported.swap_remove(at);
-                found.omit(fragment.size, fragment.sum)
-            }
-            _ => 0,
-        }
+        let at = self.reported.iter().position(matches).filter(|_| !found.slices.is_empty())?;
+        let (_, fragment) = self.reported.swap_remove(at);
+        let mut rest = found.clone();
+        let skip = rest.omit(fragment.size, fragment.sum);
+        Some(Rest { skip, slices: rest.slices })
     }
+}
+
+/// Blocks without the first `skip` bytes, which the peer has.
+pub(super) struct Rest {
+    skip: u32,
+    slices: InlineVec<Bytes>,
 }
 
 impl Transfer<'_> {
@@ -201,9 +206,13 @@ impl Transfer<'_> {
     }
 
     /// Sends an AppendEntries.
-    pub(crate) fn send_blocks(&mut self, slot: Slot, to: NodeId, lane: Lane, mut found: Found) {
+    pub(crate) fn send_blocks(&mut self, slot: Slot, to: NodeId, lane: Lane, found: &Found) {
         let group = &self.replicas.groups[slot];
-        let skip = self.transfer.fragments.omit(to, group.id(), &mut found);
+        let rest = self.transfer.fragments.omit(to, group.id(), found);
+        let (skip, slices) = match &rest {
+            Some(rest) => (rest.skip, &rest.slices[..]),
+            None => (0, &found.slices[..]),
+        };
         let body = AppendEntries {
             term: group.raft().term().0,
             prev_index: found.prev_index.0,
@@ -218,10 +227,13 @@ impl Transfer<'_> {
             false => group.entry(found.last).map(|entry| entry.place.lsn),
         };
         let undurable = undurable.filter(|lsn| *lsn >= self.replicas.journal.durable());
-        let frame = self.cx.encoder.append_entries(body, found.slices);
         match undurable {
-            Some(lsn) => self.replicas().hold(lsn, Effect::Send { to, lane, frame }),
-            None => self.cx.send(to, lane, frame),
+            Some(lsn) => {
+                let payload = slices.iter().cloned().collect();
+                let frame = self.cx.encoder.frame_with_blocks(&body, payload);
+                self.replicas().send_after(lsn, to, lane, frame);
+            }
+            None => self.cx.send_batched(to, lane, &body, slices),
         }
     }
 }

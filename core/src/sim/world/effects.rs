@@ -10,7 +10,7 @@ use super::sharded::Export;
 use super::{DiskOperation, Event, PendingRead, World};
 use crate::frame::header::FrameHeader;
 use crate::frame::refusal::Refusal;
-use crate::frame::v2::batch::Packer;
+use crate::frame::v2::batch::{self, Packer};
 use crate::frame::{Kind, Lane};
 use crate::id::{Nanos, NodeId};
 use crate::pack::PackWrite;
@@ -106,17 +106,31 @@ impl World<'_> {
     }
 
     fn check_sent(&mut self, node: Party, to: NodeId, lane: Lane, frame: &Outgoing) {
-        let Some(header) = v1_header(frame) else {
-            return;
-        };
+        if let Some(messages) = batch::messages(&frame.head) {
+            for (header, body) in messages {
+                self.check_message(node, to, lane, &header, &[&header.write(), body].concat());
+            }
+        } else if let Some(header) = v1_header(frame) {
+            self.check_message(node, to, lane, &header, &frame.head);
+        }
+    }
+
+    fn check_message(
+        &mut self,
+        node: Party,
+        to: NodeId,
+        lane: Lane,
+        header: &FrameHeader,
+        head: &[u8],
+    ) {
         assert!(header.kind.travels_on(lane), "{} is not allowed on lane {lane}", header.kind);
-        self.oracle.on_sent(node, to, &header, &frame.head);
+        self.oracle.on_sent(node, to, header, head);
         if let Some(tap) = &mut self.tap {
             let mut links = self.nodes[node].process.iter().flat_map(|it| &it.links);
             let is_up = links.any(|it| it.id == to && it.lane == lane && it.stream().is_some());
             let peer = party_of(to);
             let is_blocked = !is_up || self.network.is_blocked(node, peer);
-            tap.on_sent(self.now, [node, peer], is_blocked, &header, &frame.head);
+            tap.on_sent(self.now, [node, peer], is_blocked, header, head);
         }
         self.marks.catch_ups += u64::from(lane == Lane::Bulk);
         self.marks.referrals += u64::from(header.kind == Kind::Referral);

@@ -56,6 +56,7 @@ impl World<'_> {
         let (timeout_min, timeout_max) = Shard::ELECTION_TIMEOUTS;
         let setup = Setup {
             has_short_turns: self.burst_swarm.defers_upkeep(),
+            writes_batches: self.burst_swarm.has_batches(),
             election_timeouts: (timeout_min, self.timeout_max.unwrap_or(timeout_max)),
             read_lease: self.burst_swarm.read_lease(),
             shared_percent_min: self.burst_swarm.shared_percent_min(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Group, Removal, Replicate, Stopped};
+use super::{Group, Removal, Stopped};
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Lsn, Nanos, NodeId, Offset, Term};
 use crate::log::block::{AppendHeader, Block};
@@ -83,25 +83,6 @@ impl Group {
     pub(crate) fn on_leader_commit(&mut self, commit: Index) {
         self.first_commit_heard.get_or_insert(commit);
     }
-
-    pub(crate) fn queue_replicate(&mut self, replicate: Replicate) {
-        self.replicates.push(replicate);
-    }
-
-    pub(crate) fn drop_replicates(&mut self) {
-        self.replicates.clear();
-    }
-
-    pub(crate) fn take_replicates(&mut self) -> Vec<Replicate> {
-        std::mem::take(&mut self.replicates)
-    }
-
-    /// Takes the list back to reuse its allocation.
-    pub(crate) fn on_replicates_sent(&mut self, mut sent: Vec<Replicate>) {
-        assert!(self.replicates.is_empty(), "sending queued an AppendEntries");
-        sent.clear();
-        self.replicates = sent;
-    }
 }
 
 /// Read leases.
@@ -170,10 +151,16 @@ impl Group {
 
     /// The flush at `lsn` holds new blocks of this log.
     pub(crate) fn on_journaled(&mut self, lsn: Lsn) {
+        self.has_grown = true;
         self.floor.on_put(lsn);
     }
 
+    pub(in crate::shard::replicas) fn on_sizes_counted(&mut self) {
+        self.has_grown = false;
+    }
+
     pub(crate) fn on_committed(&mut self, index: Index) {
+        self.has_grown = true;
         self.producers.commit_through(index);
         self.trims.commit_through(index);
     }
@@ -321,21 +308,21 @@ impl Group {
     pub(crate) fn on_gaps_found(&mut self, now: Nanos, pieces: Pieces) {
         // The evidence of a gap at the end may be overwritten before the gap is filled.
         self.lost.log = pieces.ends_in_hole();
-        self.gaps = Gaps::new(now, pieces);
+        self.gaps = Gaps::new(now, pieces).map(Box::new);
     }
 
     /// For `repair`, which records the progress of its fetches there.
     pub(crate) fn gaps_mut(&mut self) -> Option<&mut Gaps> {
-        self.gaps.as_mut()
+        self.gaps.as_deref_mut()
     }
 
     /// Ends the repair of the gaps, unless `resume_gaps` follows.
     pub(crate) fn take_gaps(&mut self) -> Option<Gaps> {
-        self.gaps.take()
+        self.gaps.take().map(|it| *it)
     }
 
     pub(crate) fn resume_gaps(&mut self, gaps: Gaps) {
-        self.gaps = Some(gaps);
+        self.gaps = Some(Box::new(gaps));
     }
 
     /// Drops the blocks after the gaps, and records that they are lost.

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use super::floor::JournalFloor;
 use super::gaps::Gaps;
+use super::groups::Sizes;
 use super::lease::Lease;
 use super::segment_map::SegmentMap;
 use super::window_index::WindowIndex;
-use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId, Term};
+use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId};
 use crate::log::producers::Producers;
 use crate::log::time_index::TimeIndexWriter;
 use crate::log::trims::Trims;
@@ -21,58 +22,51 @@ use crate::log::{Doubt, Entry, Tail};
 use crate::raft::{ProposeRefusal, Raft};
 use crate::topology::Log;
 
+/// The fields keep their order. Those up to `producers` are what an ordinary append uses.
 #[derive(Debug)]
+#[repr(C)]
 pub(crate) struct Group {
     id: GroupId,
-    name: String,
+    /// Raft must be flushed at the end of the turn.
+    is_dirty: bool,
+    /// The log has got or committed a block since the shard last counted its sizes.
+    has_grown: bool,
+    /// The replica is deleted as soon as its I/O has finished.
+    is_retired: bool,
+    /// Set while the replica is stopped because it differs from its peers.
+    stopped: Option<Stopped>,
+    /// The last block in synced segments, according to the latest checkpoint.
+    segmented: Index,
     /// The log's entry in the topology.
     log: Arc<Log>,
+    gaps: Option<Box<Gaps>>,
+    /// Where the log begins.
+    trims: Trims,
+    floor: JournalFloor,
+    pub(super) time_index: TimeIndexWriter,
+    raft: Raft,
+    producers: Producers,
+
+    name: String,
     /// The topology asks for members that are not committed yet. Cached, since every turn checks it.
     is_unsettled: bool,
     /// The last epoch that this node has reported as settled.
     reported_epoch: u64,
-    /// The replica is deleted as soon as its I/O has finished.
-    is_retired: bool,
-    raft: Raft,
     lease: Lease,
     /// The first commit index that a leader announced. The replica is ready once it has reached it.
     first_commit_heard: Option<Index>,
-    producers: Producers,
     /// The synced segments.
     segments: SegmentMap,
-    /// Set while the replica is stopped because it differs from its peers.
-    stopped: Option<Stopped>,
-    /// Where the log begins.
-    trims: Trims,
     removal: Option<Removal>,
-    /// The last block in synced segments, according to the latest checkpoint, and its checksum.
-    segmented: Index,
+    /// The checksum of the block `segmented`.
     segmented_sum: u32,
-    floor: JournalFloor,
-    /// AppendEntries to send once this turn's flush is sealed.
-    replicates: Vec<Replicate>,
-    gaps: Option<Gaps>,
     /// Loss flags beyond Raft's own, for blocks that the journal no longer holds.
     lost: Doubt,
     /// The loss flags have changed and are not written yet.
     are_loss_flags_due: bool,
-    /// Raft must be flushed at the end of the turn.
-    is_dirty: bool,
     pub(crate) window_index: WindowIndex,
     /// When this replica last served the log's blocks without leading it.
     pub(crate) follower_read_at: Option<Nanos>,
-    pub(super) time_index: TimeIndexWriter,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Replicate {
-    pub(crate) to: NodeId,
-    pub(crate) term: Term,
-    pub(crate) prev_index: Index,
-    pub(crate) prev_term: Term,
-    /// First and last index to send; an empty probe has `last < first`.
-    pub(crate) first: Index,
-    pub(crate) last: Index,
 }
 
 impl Group {
@@ -107,11 +101,11 @@ impl Group {
             stopped: None,
             lease: Lease::default(),
             first_commit_heard: None,
-            replicates: Vec::new(),
             gaps: None,
             lost: Doubt::default(),
             are_loss_flags_due: false,
             is_dirty: false,
+            has_grown: false,
             window_index: WindowIndex::default(),
             follower_read_at: None,
             time_index: TimeIndexWriter::default(),
@@ -168,7 +162,7 @@ impl Group {
     }
 
     pub(crate) fn gaps(&self) -> Option<&Gaps> {
-        self.gaps.as_ref()
+        self.gaps.as_deref()
     }
 
     pub(crate) fn lost(&self) -> Doubt {
@@ -187,8 +181,8 @@ impl Group {
         self.removal.is_some()
     }
 
-    pub(crate) fn has_replicates(&self) -> bool {
-        !self.replicates.is_empty()
+    pub(super) fn has_grown(&self) -> bool {
+        self.has_grown
     }
 
     pub(crate) fn holds_lease(&self, now: Nanos) -> bool {
@@ -262,6 +256,10 @@ impl Group {
         self.tail().size_between(self.segmented, committed)
     }
 
+    pub(crate) fn sizes(&self) -> Sizes {
+        Sizes { uncommitted: self.uncommitted_size(), unsegmented: self.unsegmented_size() }
+    }
+
     /// Whether recovery would miss blocks above those that a checkpoint covers.
     pub(crate) fn lacks_above(&self, covered: Index) -> bool {
         let mut entries = self.tail().entries();
@@ -306,7 +304,7 @@ impl Group {
 
     /// Whether its Raft needs neither a flush nor the news of a write.
     pub(crate) fn is_flushed(&self) -> bool {
-        !self.is_dirty && self.replicates.is_empty() && !self.raft.needs_stored()
+        !self.is_dirty && !self.raft.needs_stored()
     }
 
     /// Whether the replica has no work before its Raft deadline.
