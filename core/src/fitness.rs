@@ -58,6 +58,7 @@ pub enum Obstacle {
     DiskSlow,
     /// This peer does not answer at the moment. Only the check of a stop waits for it.
     SilentLink(NodeId),
+    /// Clients refuse its certificate, for this or another reason.
     CertificateExpired,
     Drained,
     NoArchive,
@@ -125,7 +126,7 @@ impl Obstacle {
             Self::JournalFull => ("journal_full", "whose journal is full"),
             Self::NotApplying(_) => ("not_applying", ""),
             Self::DiskSlow => ("disk_slow", "whose disk stalls"),
-            Self::CertificateExpired => ("certificate_expired", "whose certificate has expired"),
+            Self::CertificateExpired => ("certificate_expired", "whose certificate clients refuse"),
             Self::Drained => ("drained", "which is drained"),
             Self::NoArchive => ("no_archive", "which cannot use the archive"),
         }

@@ -200,6 +200,18 @@ tests:
             exp_annotations:
               summary: "The ca certificate of bad expires soon."
               description: "'ringwood status' shows when. Replace its files; the node reloads them."
+  - interval: 1m
+    input_series:
+      - { series: 'ringwood_start_problems{job="ringwood",instance="good"}', values: 0+0x20 }
+      - { series: 'ringwood_start_problems{job="ringwood",instance="bad"}', values: 1+0x20 }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodNotReadyForRestart
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, instance: bad }
+            exp_annotations:
+              summary: "bad has TLS files or settings that it cannot use."
+              description: "'ringwood status' names them. Correct them before the node restarts."
   - interval: 4m
     input_series:
       - { series: 'ringwood_last_backup_time_seconds{job="never"}', values: 0+0x410 }

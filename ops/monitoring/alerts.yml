@@ -117,6 +117,13 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon."
           description: "'ringwood status' shows when. Replace its files; the node reloads them."
+      - alert: RingwoodNotReadyForRestart
+        expr: ringwood_start_problems > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has TLS files or settings that it cannot use."
+          description: "'ringwood status' names them. Correct them before the node restarts."
       - alert: RingwoodBackupOverdue
         expr: time() - max by (job) (ringwood_last_backup_time_seconds > 0 or ringwood_last_backup_time_seconds{backups="required"}) > 26 * 3600
         for: 10m

@@ -124,6 +124,8 @@ pub enum Local {
     Refuses(Box<Lineage>),
     /// `Vec<String>`: the warnings about the outsiders that the node has met.
     Outsiders,
+    /// What the node has found wrong with its own certificates and settings. Release 0.1.6 refuses it.
+    SelfCheck,
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
     /// `()`, once the node has a catalog.

@@ -44,7 +44,7 @@ pub enum Event<'a> {
     Learn(v2::ClusterState),
     /// The node has read the catalog to its end. Retention needs the settings of this revision.
     CatalogRead(u64),
-    /// Due at least once a second while the node's certificate has expired. The shard hands over its logs.
+    /// Due at least once a second while clients refuse the node's certificate. The shard hands over its logs.
     CertificateExpired,
     /// A peer's frame is arriving over a slow link.
     SlowFrame,
@@ -72,6 +72,8 @@ pub enum Event<'a> {
     ArchiveAlarms(Vec<String>),
     /// Replaces the alarms about refused outsiders in this shard's status.
     OutsiderAlarms(Vec<String>),
+    /// Replaces the alarm that says why clients refuse the node's certificate.
+    CertificateAlarm(Option<String>),
     /// Append as many of a backup's blocks as there is room for.
     Import(&'a Import, &'a [u8]),
 }
@@ -122,6 +124,7 @@ impl Shard {
             | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::OutsiderAlarms(_)
+            | Event::CertificateAlarm(_)
             | Event::ArchiveAlarms(_) => Need::ShortTurn,
             Event::ReplyRoom(..) if !self.requests.has_fetches_in_line() => Need::ShortTurn,
             _ => Need::Visit,
@@ -202,6 +205,7 @@ impl Shard {
             Event::Offer(group, offer) => self.requests().on_offer(group, *offer),
             Event::ArchiveAlarms(alarms) => self.requests.archive_alarms = alarms,
             Event::OutsiderAlarms(alarms) => self.requests.outsider_alarms = alarms,
+            Event::CertificateAlarm(alarm) => self.requests.certificate_alarm = alarm,
             Event::Import(import, blocks) => {
                 let result = self.requests().import(import, blocks);
                 self.cx.ask(Request::Imported(result));

@@ -116,6 +116,7 @@ impl Shard {
         alarms.extend(shortage.map(str::to_owned));
         alarms.extend_from_slice(&self.requests.archive_alarms);
         alarms.extend_from_slice(&self.requests.outsider_alarms);
+        alarms.extend(self.requests.certificate_alarm.clone());
         alarms.extend(self.requests.outdated_alarm(self.cx.now));
         self.repair().corruption_alarms(&mut alarms);
         self.replication().disk_alarms(&mut alarms);

@@ -19,6 +19,8 @@ use ringwood_core::shard::observe::{Election, LogSize, Timings};
 use ringwood_core::topology::{Level, ReplicaSummary};
 use serde::de::IgnoredAny;
 
+use crate::security::self_check::Findings;
+
 /// A decoded reply of any type.
 pub(crate) struct AnyReply(Box<dyn Any + Send + Sync>);
 
@@ -62,6 +64,7 @@ replies! {
     Result<Imported, ImportError>,
     Accepted,
     Catalog,
+    Findings,
     Level,
     Operation,
     Overview,

@@ -1,4 +1,5 @@
-//! The nodes' free space, certificate expiry, obstacles and outsiders. They are asked for on demand, and kept for a short time.
+//! The nodes' free space, certificate expiry, obstacles, outsiders and self-checks. They are
+//! asked for on demand, and kept for a short time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -12,10 +13,12 @@ use ringwood_core::id::NodeId;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
+use super::self_check::not_ready;
 use super::{Control, RETRY_PAUSE};
 use crate::disk::disk_space;
 use crate::event_loop::Caller;
 use crate::gossip::MemberState;
+use crate::security::self_check::Findings;
 use crate::threading::lock;
 
 /// The nodes are asked again after this time, or after [`AGE_PER_NODE`] for each if that is longer.
@@ -35,6 +38,8 @@ struct Answer {
     obstacles: Vec<Obstacle>,
     /// Its warnings about outsiders.
     outsiders: Vec<String>,
+    /// `None` if the node did not answer, or runs release 0.1.6 or earlier.
+    findings: Option<Findings>,
     /// When it answered although gossip doubted it, as happens without UDP.
     cleared_at: Option<Instant>,
 }
@@ -91,6 +96,11 @@ impl Control {
         let mut warnings = BTreeSet::new();
         for (node, answer) in &*lock(&self.disks.answers) {
             warnings.extend(answer.outsiders.iter().cloned());
+            if let Some(findings) = &answer.findings {
+                let name = catalog.topology().name_of(*node);
+                warnings.extend(findings.warnings.iter().map(|it| format!("{name}: {it}")));
+                warnings.extend(findings.start_problems.iter().map(|it| not_ready(name, it)));
+            }
             for obstacle in &answer.obstacles {
                 if let Obstacle::NotApplying(reason) = obstacle {
                     warnings.insert(format!("{} {reason}", catalog.topology().name_of(*node)));
@@ -98,6 +108,23 @@ impl Control {
             }
         }
         Vec::from_iter(warnings)
+    }
+
+    /// Whether most of the other nodes that answer, and have TLS, serve certificates without a flaw.
+    pub(super) async fn are_most_others_flawless(&self) -> bool {
+        self.recent_vitals().await;
+        let mut flawless_count = 0;
+        let mut flawed_count = 0;
+        for (node, answer) in &*lock(&self.disks.answers) {
+            let has_tls = matches!(answer.vitals, Some((_, Some(_))));
+            match &answer.findings {
+                _ if *node == self.me() || !has_tls => {}
+                Some(Findings { flaw_count: 0, .. }) => flawless_count += 1,
+                Some(_) => flawed_count += 1,
+                None => {}
+            }
+        }
+        flawless_count > flawed_count
     }
 
     /// Recent figures. This does not wait for nodes that are known to be down.
@@ -131,10 +158,16 @@ impl Control {
                             answer.unwrap_or_default().1;
                     });
                 let known = Arc::clone(answers);
+                let findings =
+                    self.ask_each(nodes.clone(), Local::SelfCheck, move |node, answer| {
+                        lock(&known).entry(node).or_default().findings =
+                            answer.ok().map(|(_, findings)| findings);
+                    });
+                let known = Arc::clone(answers);
                 let outsiders = self.ask_each(nodes, Local::Outsiders, move |node, answer| {
                     lock(&known).entry(node).or_default().outsiders = answer.unwrap_or_default().1;
                 });
-                spawn_local(async { tokio::join!(vitals, obstacles, outsiders) })
+                spawn_local(async { tokio::join!(vitals, obstacles, findings, outsiders) })
             };
             drop(ask(silent));
             // Figures that come later serve the next request.

@@ -17,6 +17,7 @@
 //! | `archive_checks` | checks a store before the archive is changed |
 //! | `clean` | starts the thread that compacts logs |
 //! | `clocks` | the peers' clocks, for threads that let something expire |
+//! | `self_check` | compares the flaws of the nodes' certificates, and refuses the stop of a node that would not start |
 //! | `requests`, `survey`, `disks` | answers clients, and asks other nodes how they are |
 
 mod access;
@@ -32,6 +33,7 @@ mod lineage;
 mod propose;
 mod publish;
 mod requests;
+mod self_check;
 mod set_aside;
 mod sizes;
 mod survey;
@@ -371,6 +373,7 @@ impl Control {
             Box::pin(self.warn_of_settings()),
             Box::pin(self.watch_lineage()),
             Box::pin(self.report_outsiders()),
+            Box::pin(self.compare_certificates()),
             Box::pin(self.measure_set_aside()),
             use_log
         );

@@ -303,6 +303,7 @@ impl Control {
             Local::Refuses(lineage) => {
                 return Ok(encode(&self.objection_to(&lineage, source_of(caller.address)).await));
             }
+            Local::SelfCheck => return Ok(encode(&self.setup.security.findings())),
             Local::Outsiders => return Ok(encode(&self.outsider_warnings())),
             Local::LatestLevel => return Ok(encode(&Level::LATEST)),
             Local::BalanceLeaders => self.setup.shards.rebalance(),

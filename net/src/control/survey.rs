@@ -420,7 +420,9 @@ impl Control {
     pub(super) async fn check_stop(&self, names: &[String]) -> Result<(), CallError> {
         // Without a catalog quorum, no replica is added or removed.
         let _ = self.catch_up().await;
-        let (mut answers, mut obstacles) = self.survey(self.all_nodes()).await;
+        let ((mut answers, mut obstacles), next_start) =
+            tokio::join!(self.survey(self.all_nodes()), self.check_next_start(names));
+        next_start?;
         let mut at_best = health_of(&answers, Obstacles::new());
         at_best.obstacles.clear();
         self.catalog().check_stop(names, at_best)?;

@@ -1,5 +1,5 @@
 //! Ends the connections of certificates that are revoked, have expired or have lost their CA, together with
-//! their waiting requests. Tells the shard when the node's own certificate has expired.
+//! their waiting requests. Tells the shard when clients refuse the node's own certificate.
 //!
 //! They end without a refusal. The other end may have a new certificate by now, and its next handshake tells.
 
@@ -50,8 +50,12 @@ impl EventLoop {
         for id in self.connections.certified(has_ended) {
             self.end_connection(now, id);
         }
-        let own = self.security.expiries().map(|it| it.own.at);
-        if own.is_some_and(|it| date.0.cast_signed() > it) {
+        let alarm = self.security.certificate_alarm();
+        if alarm != self.connections.certificate_alarm {
+            self.connections.certificate_alarm.clone_from(&alarm);
+            self.tell(now, Event::CertificateAlarm(alarm.clone()));
+        }
+        if alarm.is_some() {
             self.tell(now, Event::CertificateExpired);
         }
         // A link does not know its peer's CA, so every link makes a new handshake.

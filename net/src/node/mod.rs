@@ -37,7 +37,7 @@ use self::memory::MemoryLock;
 pub use self::observe::NodeMetrics;
 pub(crate) use self::start::listen_on;
 #[doc(hidden)]
-pub use self::start::raise_descriptor_limit;
+pub use self::start::{loopback_warning, raise_descriptor_limit};
 use crate::config::{Layout, VoterAddress};
 use crate::control::ControlThread;
 use crate::control::leadership::LeadershipWatch;

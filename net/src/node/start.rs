@@ -1,6 +1,6 @@
 //! Starts a node: opens its directory, listens, and launches its threads.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use crate::gossip::service::{self, Service};
 use crate::notices::Notices;
 use crate::ring::{IoError, Socket};
 use crate::security::Security;
+use crate::security::self_check::PortName;
+use crate::security::served::host_of;
 use crate::shards::threads::Threads;
 use crate::shards::{cores, launch};
 use crate::transport::conn::Budget;
@@ -75,12 +77,14 @@ impl NodeBuilder {
             key.as_ref(),
             notices.clone(),
         );
+        security.advertise(PortName::Node, identity.address().to_owned());
         let refusal = ask_before_start(&catalog, &identity, &addresses, security.dialling());
         if let Some(reason) = refusal.map_err(StartError::Thread)? {
             // Without the marker, the next start asks again.
             let _ = catalog_file::exclude(&self.dir, &reason);
             return Err(ConfigError::unusable(&self.dir, reason).into());
         }
+        let is_address_chosen = self.listener.is_some() || self.listen.is_some();
         let listener = match self.listener {
             Some(listener) => listener,
             None => listen(self.listen, &identity)?,
@@ -92,6 +96,9 @@ impl NodeBuilder {
         let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
         restored.into_iter().chain(warnings).for_each(|text| notices.report(text));
+        if !is_address_chosen && let Some(text) = loopback_warning(identity.address(), address) {
+            notices.report(text);
+        }
         if let Some(cause) = probe.fallback_cause() {
             notices.report(format!("using epoll, because {cause}"));
         }
@@ -226,6 +233,23 @@ pub fn raise_descriptor_limit() {
     let _ = rustix::process::setrlimit(Resource::Nofile, limit);
 }
 
+/// A warning if the name in a node's `address` has led it to listen on loopback. Debian's `/etc/hosts` gives a
+/// machine's own name as 127.0.1.1.
+#[doc(hidden)]
+#[must_use]
+pub fn loopback_warning(address: &str, listening: SocketAddr) -> Option<String> {
+    let host = host_of(address).trim_end_matches('.').to_ascii_lowercase();
+    let is_meant = host.parse::<IpAddr>().is_ok() || host.rsplit('.').next() == Some("localhost");
+    if is_meant || !listening.ip().to_canonical().is_loopback() {
+        return None;
+    }
+    Some(format!(
+        "this node's name {host} leads to the loopback address {}, so other machines cannot reach the node; correct /etc/hosts, or give --listen 0.0.0.0:{}",
+        listening.ip(),
+        listening.port()
+    ))
+}
+
 /// Listens on the first of the node's own addresses that this machine has.
 fn listen(requested: Option<SocketAddr>, identity: &Identity) -> Result<Socket, StartError> {
     if let Some(address) = requested {
@@ -265,6 +289,22 @@ pub(crate) fn listen_on(address: SocketAddr) -> Result<Socket, StartError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_name_that_leads_to_loopback_by_surprise_gets_a_warning() {
+        for (address, listening, warns) in [
+            ("h1.test:7401", "127.0.1.1:7401", true),
+            ("h1:7401", "[::1]:7401", true),
+            ("h1.test:7401", "192.0.2.1:7401", false),
+            ("127.0.1.1:7401", "127.0.1.1:7401", false),
+            ("[::1]:7401", "[::1]:7401", false),
+            ("LocalHost.:7401", "127.0.0.1:7401", false),
+            ("n1.localhost:7401", "127.0.0.1:7401", false),
+        ] {
+            let warning = loopback_warning(address, listening.parse().unwrap());
+            assert_eq!(warning.is_some(), warns, "{address}");
+        }
+    }
 
     /// The simulator and the scripted tests start from `Setup::default`.
     #[test]

@@ -1,4 +1,4 @@
-//! The thread that accepts the connections of a node with TLS, and reloads its certificate.
+//! The thread that accepts the connections of a node with TLS, and reloads and verifies its certificate.
 //!
 //! Anyone can make a server sign a handshake, so that work stays off the shard threads. A connection
 //! goes to shard 0 once its handshake is complete, or its first byte shows that it is plaintext.
@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::audit::{Actor, Kind};
+use super::self_check::{PortName, Source};
 use super::tls::RELOAD_INTERVAL;
 use super::{Principal, Security, Session, Tls, explain};
 use crate::clock;
@@ -97,6 +98,7 @@ impl Acceptor {
                     () = failed => {}
                     () = accept(listener, &plan) => {}
                     () = reload(&plan.security) => {}
+                    () = verify(&plan.security) => {}
                 }
             });
             drop(plan);
@@ -167,6 +169,9 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
                     let (stream, connection) = stream.into_inner();
                     let chain = connection.peer_certificates().unwrap_or_default();
                     let (principal, certificate) = security.holder(chain).unzip();
+                    if matches!(principal, Some(Principal::User(_))) {
+                        security.note_handshake(&PortName::Node, None);
+                    }
                     (
                         stream,
                         Some(Session::server(connection)),
@@ -175,6 +180,7 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
                     )
                 }
                 Err((error, mut stream)) => {
+                    security.note_handshake(&PortName::Node, Some(&error));
                     if let Some(cause) = explain::handshake_failure(&error) {
                         security.audit(Kind::FailedLogin, &Actor::native(None, Some(from)), &cause);
                         security.report_refusal("connection", from, &cause);
@@ -195,6 +201,26 @@ async fn handshake(stream: TcpStream, from: IpAddr, security: &Security) -> io::
         credential,
         certificate,
     })
+}
+
+/// It reads no file, so a hung disk does not hide an expiry.
+async fn verify(security: &Security) {
+    let Some(tls) = &security.0.tls else {
+        return;
+    };
+    let mut logged = None;
+    loop {
+        security.verify_own(tls);
+        let alarm = security.certificate_alarm();
+        if alarm != logged {
+            security.0.notices.report(match &alarm {
+                Some(alarm) => format!("warning: {alarm}"),
+                None => "info: this node's certificates no longer keep it from leading".to_owned(),
+            });
+            logged = alarm;
+        }
+        sleep(RELOAD_INTERVAL).await;
+    }
 }
 
 async fn reload(security: &Security) {
@@ -218,11 +244,13 @@ async fn reload(security: &Security) {
         }
         sleep(RELOAD_INTERVAL).await;
         let reloading = tls.clone();
-        let Ok(result) = spawn_blocking(move || reloading.reload()).await else {
+        let advertised = Vec::from_iter(security.advertised().into_values());
+        let Ok(result) = spawn_blocking(move || reloading.reload(&advertised)).await else {
             continue;
         };
         if result == Ok(true) {
             warned_at = [None; 2];
+            security.verify_own(tls);
             notices.report(format!(
                 "info: reloaded the TLS files; the certificate expires on {}",
                 explain::date(tls.expiries().own.at)
@@ -231,6 +259,9 @@ async fn reload(security: &Security) {
         let is_repeated = result.as_ref().err() == failure.as_ref();
         failure_count = if is_repeated { failure_count.saturating_add(1) } else { 0 };
         failure = result.err();
+        if !tls.has_pipe() {
+            security.set_start_problem(Source::Tls, failure.as_ref().map(ToString::to_string));
+        }
         // A certificate and its key are replaced one after the other, so one failure means nothing.
         if let (Some(error), 1) = (&failure, failure_count) {
             notices.report(format!(

@@ -23,6 +23,10 @@ pub(crate) mod freshness;
 #[doc(hidden)]
 pub mod pem;
 mod revocation;
+#[doc(hidden)]
+pub mod self_check;
+#[doc(hidden)]
+pub mod served;
 mod session;
 mod tls;
 mod verifier;
@@ -45,7 +49,7 @@ use tokio::sync::watch;
 #[doc(hidden)]
 pub use self::certificate::{NODE_UNIT, check_leaf, distinguished_name, holder};
 #[doc(hidden)]
-pub use self::explain::handshake_failure;
+pub use self::explain::{certificate_problem, handshake_failure};
 #[doc(hidden)]
 pub use self::session::Session;
 pub use self::tls::{Tls, TlsError};
@@ -88,6 +92,7 @@ struct Shared {
     notices: Notices,
     reported_at: Mutex<Option<Instant>>,
     listener_expiry: Mutex<Option<Expiry>>,
+    self_check: Mutex<self_check::State>,
 }
 
 impl Security {
@@ -111,6 +116,7 @@ impl Security {
             notices,
             reported_at,
             listener_expiry: Mutex::default(),
+            self_check: Mutex::default(),
         }));
         security.follow_revocations();
         security

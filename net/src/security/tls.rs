@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use ringwood_core::catalog::Expiries;
 use ringwood_core::catalog::access::Principal;
 use rustls::client::Resumption;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, ServerConfig};
 
+use super::served::{self, Flaw, Trust};
 use super::session::{Expected, Revoked};
 use super::verifier::{AgreedTime, NodeVerifier};
 use super::{NODE_UNIT, Session, certificate, explain, pem};
@@ -45,6 +45,8 @@ pub struct Tls(Arc<Shared>);
 struct Shared {
     /// The CA, certificate and key.
     paths: [PathBuf; 3],
+    /// Whether one of them is a pipe, which gives its contents only once.
+    has_pipe: bool,
     loaded: Mutex<Arc<Loaded>>,
     read_at: Mutex<Instant>,
     revoked: Arc<Mutex<Revoked>>,
@@ -54,6 +56,9 @@ struct Shared {
 
 struct Loaded {
     contents: [Vec<u8>; 3],
+    chain: Vec<CertificateDer<'static>>,
+    /// What clients verify a node's chain with.
+    callees: Arc<NodeVerifier>,
     principal: Principal,
     expiries: Expiries,
     /// The hash of each CA, and a verifier that trusts only that CA.
@@ -87,6 +92,7 @@ impl Tls {
         let paths = [ca.into(), certificate.into(), key.into()];
         let loaded = Loaded::parse(&paths, read(&paths)?)?;
         Ok(Self(Arc::new(Shared {
+            has_pipe: !paths.iter().all(|it| it.is_file()),
             paths,
             loaded: Mutex::new(Arc::new(loaded)),
             read_at: Mutex::new(Instant::now()),
@@ -127,6 +133,23 @@ impl Tls {
         Loaded::parse(paths, [ca, certificate.into(), key.into()])?.as_caller
     }
 
+    /// Verifies the chain in use, as a client of `HOST:PORT` would now.
+    #[doc(hidden)]
+    pub fn verify(&self, address: Option<&str>) -> Result<(), Flaw> {
+        self.loaded().verify(address, AgreedTime::now())
+    }
+
+    /// The certificate's file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0.paths[1]
+    }
+
+    pub(super) fn has_pipe(&self) -> bool {
+        self.0.has_pipe
+    }
+
     /// Checks that the certificate is this node's.
     pub(crate) fn check_node(&self, name: &str) -> Result<(), TlsError> {
         check_principal(&self.0.paths[1], &self.principal(), &Principal::Node(name.to_owned()))
@@ -153,14 +176,21 @@ impl Tls {
         self.0.removal_count.load(Ordering::Acquire)
     }
 
-    /// Reads the files again, and returns whether they have changed.
-    pub(super) fn reload(&self) -> Result<bool, TlsError> {
+    /// Reads the files again, and returns whether they have changed. They must not cut off the clients of
+    /// an advertised address.
+    pub(super) fn reload(&self, advertised: &[String]) -> Result<bool, TlsError> {
         let (contents, old) = (read(&self.0.paths)?, self.loaded());
         if contents == old.contents {
             return Ok(false);
         }
         let new = Loaded::parse(&self.0.paths, contents)?;
         check_principal(&self.0.paths[1], &new.principal, &old.principal)?;
+        let now = AgreedTime::now();
+        for address in advertised {
+            let address = Some(address.as_str());
+            served::check_renewal(&old.verify(address, now), new.verify(address, now))
+                .map_err(|flaw| at(self.path())(flaw.to_string()))?;
+        }
         let is_removal = old.authorities.iter().any(|(hash, _)| !new.trusts(*hash));
         *lock(&self.0.loaded) = Arc::new(new);
         self.0.removal_count.fetch_add(is_removal.into(), Ordering::Release);
@@ -177,10 +207,9 @@ impl Tls {
         if read_at.elapsed() >= RELOAD_INTERVAL {
             *read_at = Instant::now();
             // A client has nowhere to report this. An outdated certificate fails the handshake.
-            let _ = self.reload();
+            let _ = self.reload(&[]);
         }
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+        let host = ServerName::try_from(served::host_of(address).to_owned())
             .map_err(std::io::Error::other)?;
         Ok(Session::client(self.start(host), None))
     }
@@ -227,9 +256,17 @@ fn check_principal(path: &Path, found: &Principal, expected: &Principal) -> Resu
     Err(at(path)(format!("the certificate is for {found}, not {expected}; {fix}")))
 }
 
+fn trust(verifier: &NodeVerifier) -> Trust<'_> {
+    Trust { roots: &verifier.roots, algorithms: verifier.algorithms }
+}
+
 impl Loaded {
     fn trusts(&self, authority: u128) -> bool {
         self.authorities.iter().any(|(hash, _)| *hash == authority)
+    }
+
+    fn verify(&self, address: Option<&str>, now: UnixTime) -> Result<(), Flaw> {
+        served::verify(&self.chain, Some(trust(&self.callees)), address, now)
     }
 
     fn parse(
@@ -278,19 +315,18 @@ impl Loaded {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let [callers, optional_callers] = [callers.clone(), callers.allow_unauthenticated()]
             .map(|it| it.build().expect("there is a root"));
-        let callees = NodeVerifier {
+        let callees = Arc::new(NodeVerifier {
             roots,
             algorithms: provider.signature_verification_algorithms,
             checks_host: !is_node,
-        };
+        });
         let now = AgreedTime::now();
         let as_caller =
             callers.verify_client_cert(leaf, intermediates, now).map(drop).map_err(invalid);
         if is_node {
+            served::verify(&chain, Some(trust(&callees)), None, now)
+                .map_err(|flaw| at(path)(flaw.to_string()))?;
             as_caller.clone()?;
-            callees
-                .verify_server_cert(leaf, intermediates, &any_host(), &[], now)
-                .map_err(invalid)?;
         }
 
         let validity_of = |it: &CertificateDer<'_>| certificate::validity(it).ok();
@@ -328,11 +364,13 @@ impl Loaded {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports it")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(callees))
+            .with_custom_certificate_verifier(callees.clone())
             .with_client_cert_resolver(key);
         client.resumption = Resumption::disabled();
         Ok(Self {
             contents,
+            chain,
+            callees,
             principal,
             expiries,
             authorities: verifiers,

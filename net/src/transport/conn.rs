@@ -100,6 +100,8 @@ pub(crate) struct Connections {
     pub(crate) checked_generation: u64,
     /// The removals of CAs after which the links were last dropped.
     pub(crate) ca_removal_count: u64,
+    /// The alarm about the node's certificate that the shard was last given.
+    pub(crate) certificate_alarm: Option<String>,
     budget: Budget,
     /// The token with which a connection's receives complete.
     receive_token: fn(ConnectionId) -> Token,
@@ -122,6 +124,7 @@ impl Connections {
             next: 1,
             checked_generation: 0,
             ca_removal_count: 0,
+            certificate_alarm: None,
             tag,
             budget,
             receive_token,

@@ -177,7 +177,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             if reached {
                 connect::note_full_nodes(&client).await;
             }
-            Err(tally.refused_failure(reason, waited, reached))
+            Err(connect::with_tls_cause(&client, tally.refused_failure(reason, waited, reached))
+                .await)
         }
         Ending::Refused(error) => Err(append_failure(&tally.refused_prefix(), error)),
     }

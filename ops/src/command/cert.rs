@@ -14,7 +14,7 @@ use ringwood_ops::local::authority::{Authority, CA_KEY_FILE, Subject, YEAR};
 use tokio_rustls::rustls::pki_types::DnsName;
 
 use super::admin::certificates;
-use super::admin::user::parse_user;
+use super::admin::user::{parse_user, refuse_kafka_form};
 use super::unasked::{Unasked, print_steps, writing};
 
 /// Create a CA, and issue or revoke TLS certificates for nodes and users
@@ -109,6 +109,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let (authority, is_node) = (Authority(&dir), node.is_some());
             let name = node.or(user).expect("one of them is required");
             let path = authority.certificate(&name);
+            if !path.exists() {
+                refuse_kafka_form(&name)?;
+            }
             let files = [path.clone(), path.with_extension("key")];
             if let Some(path) = files.iter().find(|it| !force && it.exists()) {
                 return Err(Failure::new(

@@ -8,7 +8,7 @@ use ringwood_net::client::admin::{Change, MemberState};
 use ringwood_net::cluster::default_logs;
 use ringwood_net::config::{ConfigError, check_init};
 use ringwood_net::node::core_count;
-use ringwood_net::security::Principal;
+use ringwood_net::security::{Principal, Tls};
 use ringwood_net::{JoinError, Layout, VoterAddress};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
@@ -163,7 +163,8 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
         }
         _ => failure,
     })?;
-    let principal = global.tls.load()?.map(|tls| tls.principal());
+    let tls = global.tls.load()?;
+    let principal = tls.as_ref().map(Tls::principal);
     if let Some(Principal::Node(name)) =
         principal.as_ref().filter(|it| **it != Principal::Node(args.node.clone()))
     {
@@ -172,6 +173,12 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
             format!("the certificate is for node {name}, not {}", args.node),
         )
         .fix("use the new node's own certificate"));
+    }
+    // Behind a proxy, clients use another name, so this refuses nothing.
+    if let (Some(Principal::Node(_)), Some(tls)) = (&principal, &tls)
+        && let Err(flaw) = tls.verify(Some(&address))
+    {
+        output::message(format!("warning: {}: {flaw}", tls.path().display()));
     }
     let cluster = client.cluster().name;
     if args.flags.dry_run {

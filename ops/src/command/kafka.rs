@@ -8,6 +8,7 @@ mod pinned;
 mod tokens;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +16,10 @@ use ringwood_core::limits::GROUP_COUNT_MAX;
 use ringwood_kafka::port::{DEFAULT, Port};
 use ringwood_kafka::{Listener, ListenerBuilder};
 use ringwood_net::Node;
+use ringwood_net::security::self_check::PortName;
 use ringwood_ops::cli::address;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::units::{parse_age, parse_count, parse_duration, parse_size};
-
-pub(super) use self::certificate::Certificate;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Kafka")]
@@ -71,6 +71,9 @@ pub(super) struct Plan {
 impl Plan {
     /// Keeps the certificates and the provider's keys current, for as long as this runtime runs.
     pub(super) fn follow(self, node: &Node, listener: &Listener) {
+        for port in self.ports.iter().filter(|it| it.has_tls() && it.certificate.is_none()) {
+            node.security().advertise(PortName::Kafka(port.name.clone()), port.advertised());
+        }
         tokio::spawn(certificate::follow(self.certificates, node.security()));
         if let Some(provider) = self.provider {
             tokio::spawn(provider.follow(listener.counters()));
@@ -109,6 +112,15 @@ pub(super) fn parse_partitions(text: &str) -> Result<u16, String> {
 }
 
 impl Flags {
+    /// The listeners' certificates and keys, which a running node reloads.
+    pub(super) fn tls_files(&self) -> Vec<PathBuf> {
+        self.listeners.files()
+    }
+
+    pub(super) fn oauth_ca_file(&self) -> Option<PathBuf> {
+        self.oauth.ca_file()
+    }
+
     pub(super) fn plan(&self, has_tls: bool) -> Result<Option<Plan>, Failure> {
         let Some(address) = self.kafka else {
             return Ok(None);

@@ -1,6 +1,7 @@
 //! `serve`: runs one node until it is stopped or fails.
 
 mod check;
+mod next_start;
 #[cfg(test)]
 mod settings_tests;
 
@@ -18,7 +19,7 @@ use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, NodeBuilder, VoterAddress};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{parse_log_name, parse_name};
-use ringwood_ops::cli::signals::Stop;
+use ringwood_ops::cli::signals::{Hangup, Stop};
 use ringwood_ops::cli::units::{parse_age, parse_duration, parse_size};
 use ringwood_ops::cli::{address, logging, output, refusal, settings};
 use ringwood_ops::offline::put_back;
@@ -117,6 +118,16 @@ pub(crate) struct Args {
     #[arg(long)]
     no_balance: bool,
 
+    /// What SIGHUP does: stop the node, or reload its TLS files and keep it running
+    #[arg(
+        long,
+        value_name = "ACTION",
+        default_value = "stop",
+        ignore_case = true,
+        hide_possible_values = true
+    )]
+    on_hangup: OnHangup,
+
     #[command(flatten)]
     set_aside: set_aside::Flags,
 
@@ -169,6 +180,12 @@ pub(crate) struct Args {
     http: http::Flags,
     #[command(flatten)]
     pub(crate) logging: logging::Flags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum OnHangup {
+    Stop,
+    Reload,
 }
 
 /// One value to clap, which would treat a field of type `Vec` as a repeated flag.
@@ -303,6 +320,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         return check::run(&args).await;
     }
     let mut stop = Stop::listen()?;
+    let mut hangup = stop.take_hangup();
     if let Some(parent) = args.die_with
         && !is_bound_to(parent)?
     {
@@ -318,6 +336,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let http = args.http.bind()?;
     let mut retentions = retentions(args.retain_size.clone(), args.retain_for.clone())?;
     let builder = builder(&args, &retentions)?;
+    let watch = next_start::Watch::new(&args);
     // A stalled disk can block startup, and must not block signal handling.
     let dir = args.dir.clone();
     let mut starting = tokio::task::spawn_blocking(move || {
@@ -333,11 +352,14 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             Err(panic) => return Err(Failure::new(Exit::Internal, panic)),
         },
         // Startup is safe to interrupt at any point.
-        _ = stop.requested() => return Ok(Exit::Ok),
+        () = await_stop(&mut stop, &mut hangup, args.on_hangup) => return Ok(Exit::Ok),
     };
     let kafka = kafka.map(|builder| kafka::start(builder, &node)).transpose()?;
     if let Some((plan, listener)) = plan.zip(kafka.as_ref()) {
         plan.follow(&node, listener);
+    }
+    if let Some(watch) = watch {
+        tokio::spawn(watch.run(node.security()));
     }
     let http = http.map(|bound| bound.start(&node, kafka.as_ref())).transpose()?;
     // Children of `dev` would all print the same lines.
@@ -386,7 +408,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     while node.is_running() {
         logging::log_notices(&node);
         tokio::select! {
-            _ = stop.requested() => break,
+            () = await_stop(&mut stop, &mut hangup, args.on_hangup) => break,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
@@ -404,6 +426,26 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         Ok(Ok(())) => Ok(Exit::Ok),
         Ok(Err(failure)) => Err(Failure::new(Exit::Internal, failure)),
         Err(panic) => Err(Failure::new(Exit::Internal, panic)),
+    }
+}
+
+/// Waits for a signal that stops the node. Cancel safe.
+async fn await_stop(stop: &mut Stop, hangup: &mut Hangup, on_hangup: OnHangup) {
+    loop {
+        tokio::select! {
+            _ = stop.requested() => return,
+            () = hangup.received() => {}
+        }
+        if on_hangup == OnHangup::Stop {
+            output::message(
+                "warning: stopping on SIGHUP\n  fix: a renewal needs no signal; to keep running after one, use --on-hangup reload",
+            );
+            return;
+        }
+        // The node reads them every second in any case, and logs the result.
+        output::message(
+            "SIGHUP: changed TLS files are reloaded within a second; other settings need a restart",
+        );
     }
 }
 

@@ -9,8 +9,6 @@ use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::output;
 use ringwood_ops::cli::tls::{self, GOSSIP_KEY_FILE};
 
-use super::kafka::Certificate;
-
 // These replace the global flags of the same names.
 #[derive(Debug, clap::Args)]
 #[group(id = "tls_flags")]
@@ -50,13 +48,21 @@ impl Flags {
         matches!(self.tls_mode, Some(Mode::Allow | Mode::Prefer))
     }
 
-    /// The node's credentials, and its certificate as clients see it.
-    pub(super) fn load(&self) -> Result<Option<(Tls, Certificate)>, Failure> {
-        let (Some(path), key) = (&self.tls_cert, self.tls_key.as_deref()) else {
+    /// The node's credentials.
+    pub(super) fn load(&self) -> Result<Option<Tls>, Failure> {
+        let Some(path) = &self.tls_cert else {
             return Ok(None);
         };
-        let tls = tls::load(path, key, self.tls_ca.as_deref())?;
-        Ok(Some((tls, Certificate::load(path, key)?)))
+        tls::load(path, self.tls_key.as_deref(), self.tls_ca.as_deref()).map(Some)
+    }
+
+    /// The files that the flags name.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        [&self.tls_cert, &self.tls_key, &self.tls_ca].into_iter().flatten().cloned().collect()
+    }
+
+    pub(super) fn default_gossip_key(&self) -> Option<PathBuf> {
+        self.tls_cert.as_ref().map(|it| it.with_file_name(GOSSIP_KEY_FILE))
     }
 
     /// Without `--gossip-key-file`, the gossip key is the one beside the certificate.
@@ -65,13 +71,13 @@ impl Flags {
         mut builder: NodeBuilder,
         gossip_key: Option<&Path>,
     ) -> Result<NodeBuilder, Failure> {
-        let Some(certificate) = &self.tls_cert else {
+        let Some(tls) = self.load()? else {
             return Ok(builder);
         };
-        builder =
-            builder.tls(tls::load(certificate, self.tls_key.as_deref(), self.tls_ca.as_deref())?);
-        if gossip_key.is_none() {
-            let path = certificate.with_file_name(GOSSIP_KEY_FILE);
+        builder = builder.tls(tls);
+        if gossip_key.is_none()
+            && let Some(path) = self.default_gossip_key()
+        {
             if !path.exists() {
                 let cause = format!(
                     "a node with TLS needs a gossip key, and {} does not exist",

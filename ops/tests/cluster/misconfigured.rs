@@ -240,3 +240,33 @@ fn a_directory_with_data_and_without_node_toml_is_not_taken_for_a_new_one() {
     fleet.serve("n1", "");
     fleet.await_records("a", "one\n");
 }
+
+#[test]
+fn a_node_whose_own_name_leads_to_loopback_says_so() {
+    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success())
+    {
+        return skip("needs a mount namespace, for a private /etc/hosts");
+    }
+    let home = tempdir();
+    let address = unused_address();
+    let (ip, port) = address.split_once(':').unwrap();
+    let init = format!("init n1 --cluster c --node n1 --logs a --voters n1=own.test:{port}");
+    succeed(command(current(), &init).current_dir(home.path()), "");
+    ringwood_testing::skip_journal_fill(&home.path().join("n1"));
+    fs::write(home.path().join("hosts"), format!("{ip} own.test\n")).unwrap();
+    fs::write(home.path().join("nss"), "hosts: files\n").unwrap();
+    let serve = |args: &[&str]| {
+        let script =
+            r#"mount --bind hosts /etc/hosts && mount --bind nss /etc/nsswitch.conf && exec "$@""#;
+        let mut serve = command("unshare", "-rm sh -c");
+        serve.args([script, "sh", current(), "serve", "n1"]).args(args).current_dir(home.path());
+        serve
+    };
+    let log = home.path().join("log");
+    let warning = "own.test leads to the loopback address";
+    for (args, warns) in [(&[][..], true), (&["--listen", &address], false)] {
+        assert_eq!(succeed(serve(args).arg("--check"), "").contains(warning), warns);
+        start(serve(args).stderr(fs::File::create(&log).unwrap())).end();
+        assert_eq!(fs::read_to_string(&log).unwrap().contains(warning), warns);
+    }
+}

@@ -13,6 +13,7 @@ mod namespaces;
 mod nodes;
 mod oauth;
 mod revocation;
+mod self_check;
 mod stale_nodes;
 mod stalled;
 

@@ -4,7 +4,8 @@ use std::fs::File;
 use std::os::unix::net::UnixDatagram;
 
 use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, command, current, feed, pid_of, skip_journal_fill, start, stderr, tempdir,
+    HANG_TIMEOUT, Nodes, command, current, eventually, feed, pid_of, skip_journal_fill, start,
+    stderr, tempdir,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -32,6 +33,9 @@ fn the_unit_tries_again_until_its_disk_is_mounted() {
     let unit = include_str!("../../deploy/ringwood.service");
     for setting in ["\nCondition", "\nAssert", "\nRestartPreventExitStatus"] {
         assert!(!unit.contains(setting), "{setting} would stop the restarts");
+    }
+    for setting in ["\nStateDirectory", "\nRequires", "\nWorkingDirectory"] {
+        assert!(!unit.contains(setting), "with {setting}, a failed mount would stop the restarts");
     }
     let mount_point = tempdir();
     let failed = feed(command(current(), "serve").arg(mount_point.path()), b"");
@@ -92,4 +96,31 @@ fn systemd_is_notified_when_the_node_is_ready_and_when_it_stops() {
     kill_process(pid_of(&node.0), Signal::TERM).unwrap();
     assert_eq!(next(), "STOPPING=1");
     assert_eq!(node.await_exit(), Some(0));
+}
+
+#[test]
+fn sighup_is_logged_and_does_not_stop_the_packaged_service() {
+    let home = tempdir();
+    let nodes = Nodes::init(current(), home.path(), 1, "--logs a");
+    skip_journal_fill(&nodes.dirs[0]);
+    let path = home.path().join("log");
+    let log = || std::fs::read_to_string(&path).unwrap();
+    let hang_up = |variable: Option<&str>| {
+        // The test itself may run under nohup.
+        let mut serve = command("env", "--default-signal=HUP");
+        serve.args(variable).args([current(), "serve"]).arg(&nodes.dirs[0]);
+        let node = start(serve.stderr(File::create(&path).unwrap()));
+        kill_process(pid_of(&node.0), Signal::HUP).unwrap();
+        node
+    };
+    assert_eq!(hang_up(None).await_exit(), Some(0));
+    assert!(log().contains("WARN stopping on SIGHUP"), "{}", log());
+
+    let unit = include_str!("../../deploy/ringwood.service");
+    assert!(unit.lines().any(|it| it.starts_with("ExecReload=") && it.contains("kill -HUP")));
+    let mut variables = unit.lines().filter_map(|it| it.strip_prefix("Environment="));
+    let node = hang_up(variables.find(|it| it.contains("HANGUP")));
+    eventually("it logs the signal", || log().contains("SIGHUP: changed TLS files are reloaded"));
+    nodes.run(current(), "append a", "one\n");
+    node.end();
 }

@@ -136,6 +136,7 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::Lineage
             | Local::Refuses(_)
             | Local::Outsiders
+            | Local::SelfCheck
             | Local::MarkLevel(_)
             | Local::LatestLevel
             | Local::BalanceLeaders,

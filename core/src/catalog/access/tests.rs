@@ -298,6 +298,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!({"find_object": ["/a", "b", 1]}), "node"),
         (json!("healing"), "node"),
         (json!("outsiders"), "node"),
+        (json!("self_check"), "node"),
         (json!("run_age"), "node"),
         (json!("clock"), "node"),
         (json!({"find_marker": ["/a", 1, 2]}), "node"),

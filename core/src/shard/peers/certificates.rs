@@ -1,5 +1,5 @@
-//! Tracks the nodes whose certificate has expired. Their open links still replicate, but new clients
-//! refuse them, so they hand over their logs.
+//! Tracks the nodes whose certificate has expired or is invalid otherwise. Their open links still replicate,
+//! but new clients refuse them, so they hand over their logs.
 
 use super::{Peers, PeersState};
 use crate::frame::Lane;
@@ -25,7 +25,7 @@ impl Peers<'_> {
         let (now, me) = (self.cx.now, self.cx.config.me);
         if !self.peers.has_expired_certificate(now, me) {
             let text =
-                "this node's certificate has expired; leadership goes to nodes that clients accept";
+                "clients refuse this node's certificate; leadership goes to nodes that they accept";
             self.cx.notice(text.into());
         }
         self.peers.note_expired_certificate(now, me);

@@ -86,6 +86,7 @@ pub(super) struct RequestsState {
     admission: Admission,
     pub(super) archive_alarms: Vec<String>,
     pub(super) outsider_alarms: Vec<String>,
+    pub(super) certificate_alarm: Option<String>,
     /// Tiered logs that have committed a block in this turn, and so may propose their next change.
     committed_tiers: Vec<GroupId>,
     pub(super) votes: Votes,

@@ -38,9 +38,10 @@ impl World<'_> {
                 Some("the tests of the disk's shared files run the check")
             }
             Event::SharedUsage(_) => Some("it only changes metrics"),
-            Event::ArchiveAlarms(_) | Event::OutsiderAlarms(_) | Event::SlowFrame => {
-                Some("it only changes a status")
-            }
+            Event::ArchiveAlarms(_)
+            | Event::OutsiderAlarms(_)
+            | Event::CertificateAlarm(_)
+            | Event::SlowFrame => Some("it only changes a status"),
         };
         if let Some(reason) = skipped {
             unreachable!("{event:?} is not simulated: {reason}");

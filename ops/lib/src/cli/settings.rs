@@ -46,6 +46,14 @@ pub struct Flags {
     pub notes: Vec<String>,
 }
 
+impl Flags {
+    /// The settings file, if there is one.
+    pub fn file(&self) -> Option<PathBuf> {
+        let variable = std::env::var_os(CONFIG_VARIABLE).filter(|it| !it.is_empty());
+        self.config.clone().or(variable.map(PathBuf::from))
+    }
+}
+
 /// A value from the environment or the file.
 struct Setting<'a> {
     option: &'a Arg,

@@ -64,6 +64,11 @@ impl Stop {
         })
     }
 
+    /// Leaves SIGHUP to the caller, so that it no longer requests a shutdown.
+    pub fn take_hangup(&mut self) -> Hangup {
+        Hangup(self.hangup.take())
+    }
+
     /// Waits for a shutdown request. Cancel safe.
     pub async fn requested(&mut self) -> StopSignal {
         tokio::select! {
@@ -71,6 +76,22 @@ impl Stop {
             _ = self.terminate.recv() => StopSignal::Terminate,
             Some(()) = async { self.hangup.as_mut()?.recv().await } => StopSignal::Terminate,
         }
+    }
+}
+
+/// Receives SIGHUP, except under `nohup`.
+#[derive(Debug)]
+pub struct Hangup(Option<Signal>);
+
+impl Hangup {
+    /// Waits for the signal. Cancel safe.
+    pub async fn received(&mut self) {
+        if let Some(signal) = &mut self.0
+            && signal.recv().await.is_some()
+        {
+            return;
+        }
+        std::future::pending().await
     }
 }
 

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_core::client::LinkFault;
+use ringwood_core::frame::code::RefusedReason;
 use ringwood_net::client::admin::{Check, Overview};
 use ringwood_net::client::{
     CatalogError, Client, ClientBuilder, ConnectError, FetchError, NodeReport,
 };
 use ringwood_net::security::Tls;
 
+use crate::cli::address::KAFKA_PORT;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::flags::Global;
 use crate::cli::output::{self, Wide};
@@ -102,6 +104,15 @@ pub fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
         .fix(format!("this needs '{right}' on the log; 'ringwood user list' shows your grants"))
 }
 
+/// A listener refuses the hello itself. Those of release 0.1.6 and of Apache Kafka just close the connection.
+fn is_kafka_port((address, fault): &(String, LinkFault)) -> bool {
+    match fault {
+        LinkFault::Refused { reason, .. } => *reason == Some(RefusedReason::UnexpectedKind),
+        LinkFault::Closed => address.ends_with(&format!(":{KAFKA_PORT}")),
+        _ => false,
+    }
+}
+
 fn connect_failure(error: ConnectError) -> Failure {
     if let ConnectError::Unreachable { faults } | ConnectError::WrongCluster { faults, .. } = &error
         && let Some(failure) = denial(faults.iter().map(|(address, fault)| (address, fault)))
@@ -124,6 +135,10 @@ fn connect_failure(error: ConnectError) -> Failure {
         ConnectError::SeveralClusters { .. } => Failure::new(Exit::Refused, error).fix(
             "remove the wrong addresses, or name the cluster with --cluster or RINGWOOD_CLUSTER",
         ),
+        ConnectError::Unreachable { ref faults } if faults.iter().any(is_kafka_port) => {
+            Failure::new(Exit::Unreachable, error)
+                .fix("give --endpoints the address of a node, as in its 'ready' line, and not that of a Kafka listener")
+        }
         ConnectError::Unreachable { ref faults }
             if faults.iter().any(|(_, fault)| matches!(fault, LinkFault::Refused { .. })) =>
         {
@@ -243,6 +258,29 @@ pub async fn note_full_nodes(client: &Client) {
             output::message(format!("note: {name} is running, but {fault}"));
         }
     }
+}
+
+/// Adds the cause to an append's failure if TLS keeps this client from a node. To the append, a log that such a
+/// node leads has no leader.
+pub async fn with_tls_cause(client: &Client, failure: Failure) -> Failure {
+    if !matches!(failure.exit(), Exit::NoLeader | Exit::Unreachable) {
+        return failure;
+    }
+    for NodeReport { name, address, result, .. } in client.status().await {
+        if let Err(LinkFault::Unreachable(text)) = result
+            && let Some(text) = text.strip_prefix(LinkFault::TLS_PREFIX)
+        {
+            let tls = refusal::with_exit(failure.exit(), text);
+            let cause = format!(
+                "{}, and TLS fails with {name} at {address}: {}",
+                failure.cause(),
+                tls.cause()
+            );
+            let fix = tls.suggested_fix().unwrap_or("see 'ringwood status'");
+            return Failure::new(failure.exit(), cause).fix(fix);
+        }
+    }
+    failure
 }
 
 pub fn catalog_failure(error: CatalogError) -> Failure {

@@ -28,7 +28,7 @@ enum Subcommand {
     Drain(Target),
     /// Let a drained node lead again
     Undrain(Target),
-    /// Exit with 0 if every log keeps an up-to-date majority without the nodes, and 5 if not
+    /// Exit with 0 if every log keeps an up-to-date majority without the nodes and their files let them start again, and 5 if not
     SafeToStop {
         /// Nodes that would be down at the same time
         #[arg(value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
@@ -84,7 +84,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     &document(None),
                     &format!("{name} {verb} safe to stop: every log keeps a majority\n"),
                 ),
-                Err(CatalogError::Refused(refusal)) if refusal.check == Check::NoMajority => {
+                Err(CatalogError::Refused(refusal))
+                    if matches!(refusal.check, Check::NoMajority | Check::Invalid) =>
+                {
                     print(global, &document(Some(&refusal.reason)), "")?;
                     Err(catalog_failure(refusal.into()))
                 }

@@ -9,6 +9,7 @@ use ringwood_core::catalog::access::{
     Selector, TOKEN_USER_PREFIX, USER_NAME_SIZE_MAX, is_valid_user_name,
 };
 use ringwood_core::topology::{Level, main_name};
+use ringwood_net::client::Client;
 use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
 use ringwood_net::security::{Grant, Resource, Right};
@@ -23,6 +24,8 @@ use super::{Ask, Flags, print};
 use crate::command::unasked::{Unasked, has_input, print_steps};
 
 const PASSWORD_SIZE_MAX: usize = 1024;
+/// Kafka's tools write it before a user's name.
+const KAFKA_PREFIX: &str = "User:";
 
 /// List users, and change their grants and passwords
 ///
@@ -150,6 +153,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             }
             let change = ringwood_kafka::set_password(&user, (!remove).then_some(""));
             let client = connect::open(global).await?;
+            check_name(&client, &user).await?;
             client.plan(&change).await.map_err(catalog_failure)?;
             let verb = if remove { "remove" } else { "set" };
             let step = format!(
@@ -169,6 +173,11 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::Delete { user, flags } => (Change::DeleteUser(user), flags, Ask::Always),
     };
     let client = connect::open(global).await?;
+    if let Change::Grant { user, .. } | Change::Revoke { user, .. } | Change::DeleteUser(user) =
+        &change
+    {
+        check_name(&client, user).await?;
+    }
     if global.tls.tls_cert.is_none() {
         output::message(
             "warning: this cluster accepts plaintext, and grants do not apply to plaintext clients",
@@ -188,6 +197,32 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         );
     }
     flags.run(&client, change, ask, global).await
+}
+
+/// Refuses `User:alice`, which would be a second user beside `alice`.
+pub(crate) fn refuse_kafka_form(user: &str) -> Result<(), Failure> {
+    match user.split_at_checked(KAFKA_PREFIX.len()) {
+        Some((prefix, name)) if prefix.eq_ignore_ascii_case(KAFKA_PREFIX) => {
+            let cause = format!(
+                "'{user}' is Kafka's form of a name, and would be another user than '{name}'"
+            );
+            Err(Failure::new(Exit::Refused, cause)
+                .fix(format!("write '{name}', without '{prefix}'")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A user that already has a name in Kafka's form can still be changed and deleted.
+async fn check_name(client: &Client, user: &str) -> Result<(), Failure> {
+    let Err(refusal) = refuse_kafka_form(user) else {
+        return Ok(());
+    };
+    let users = client.users().await.map_err(catalog_failure)?;
+    if users.iter().any(|it| it.name == user) {
+        return Ok(());
+    }
+    Err(refusal)
 }
 
 async fn set_password(
@@ -211,7 +246,9 @@ async fn set_password(
         ));
     }
     let change = ringwood_kafka::set_password(user, password.as_deref());
-    let accepted = connect::open(global).await?.apply(&change).await.map_err(catalog_failure)?;
+    let client = connect::open(global).await?;
+    check_name(&client, user).await?;
+    let accepted = client.apply(&change).await.map_err(catalog_failure)?;
     super::warn_of_unconfirmed(&accepted.unconfirmed, true);
     if global.output == Output::Table {
         output::message(format!(

@@ -90,6 +90,12 @@ fn slot<'a, T>(
 }
 
 impl Flags {
+    /// The certificates and keys that the flags name.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        let entries = self.kafka_listener_cert.iter().chain(&self.kafka_listener_key);
+        entries.map(|(_, path)| path.clone()).collect()
+    }
+
     /// All listeners, with the default one first. They do not have their certificates yet.
     pub(super) fn ports(
         &self,
@@ -126,10 +132,11 @@ impl Flags {
     pub(super) fn add_certificates(&self, ports: &mut [Port]) -> Result<Vec<Arc<Served>>, Failure> {
         let (mut all, mut keys) = (Vec::new(), self.kafka_listener_key.clone());
         for (name, path) in &self.kafka_listener_cert {
-            let slot = slot(ports, ("cert", name), |it| &mut it.certificate)?;
+            slot(ports, ("cert", name), |it| &mut it.certificate)?;
+            let port = ports.iter_mut().find(|it| it.name == *name).expect("it has a slot");
             let key = keys.extract_if(.., |it| it.0 == *name).next().map(|it| it.1);
-            let served = Arc::new(Served::load(name, path, key.as_deref())?);
-            *slot = Some(served.clone());
+            let served = Arc::new(Served::load(port, path, key.as_deref())?);
+            port.certificate = Some(served.clone());
             all.push(served);
         }
         if let Some((name, _)) = keys.first() {

@@ -68,5 +68,8 @@ pub(super) async fn run(Args { options, flags }: Args, global: &Global) -> Resul
         let step = format!("append each line of the input to {}", options.topic);
         return print_steps(global, &[step]);
     }
-    produce(&client, &options, rules, global, &mut stop).await
+    match produce(&client, &options, rules, global, &mut stop).await {
+        Ok(exit) => Ok(exit),
+        Err(failure) => Err(connect::with_tls_cause(&client, failure).await),
+    }
 }

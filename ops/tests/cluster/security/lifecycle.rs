@@ -26,7 +26,7 @@ fn reissue(fleet: &Fleet, name: &str, mut params: rcgen::CertificateParams, days
     std::fs::write(fleet.dir(&format!("certs/{name}.crt")), pem).unwrap();
 }
 
-fn subject(name: &str, unit: Option<&str>, hosts: &[&str]) -> rcgen::CertificateParams {
+pub(super) fn subject(name: &str, unit: Option<&str>, hosts: &[&str]) -> rcgen::CertificateParams {
     let hosts = Vec::from_iter(hosts.iter().map(|it| (*it).to_owned()));
     let mut params = rcgen::CertificateParams::new(hosts).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();

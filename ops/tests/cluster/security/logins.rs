@@ -150,7 +150,7 @@ fn logins_that_kafka_admits_work_beside_a_listener_with_an_expired_certificate()
          --kafka-listener-cert old=certs/expired-kafka.crt --kafka-listener-key old=old.pem"
     );
     serve(&mut fleet, "n1", &flags);
-    await_log(&fleet, "n1", "listener 'old': its certificate has expired");
+    await_log(&fleet, "n1", "listener 'old': certs/expired-kafka.crt: the certificate expired");
     fleet.await_health();
     eventually("the status warns", || {
         fleet.json("status")["warnings"].to_string().contains("a Kafka listener of n1")

@@ -14,12 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, BrokerId};
 use kafka_protocol::protocol::StrBytes;
+use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::greeting::Refused;
+use ringwood_core::frame::header::{ClusterTag, MAGIC};
+use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::Nanos;
 use ringwood_net::clock;
 use ringwood_net::security::handshake_failure;
+use ringwood_net::security::self_check::PortName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
@@ -46,6 +51,7 @@ use crate::wire::reader::Reader;
 use crate::wire::request::{self, Fetch, Header, Query, Request};
 use crate::wire::{self, Frame, encode};
 
+const NATIVE_CLIENT: &str = "a Ringwood client or node has connected to the Kafka port";
 pub(super) const REQUEST_SIZE_MAX: usize = 32 << 20;
 /// The bytes of requests that a connection may hold outside the budget, so that heartbeats always
 /// get through. It also limits a request before the login.
@@ -75,6 +81,8 @@ struct Connection<'a> {
     waits: RwLock<()>,
     /// A request may be waiting for its quota, so the connection is not idle.
     is_admitting: Cell<bool>,
+    /// The client has sent a frame of Ringwood's own protocol.
+    is_native: Cell<bool>,
     sender: Sender<'a>,
     owed: OwedReplies,
 }
@@ -149,6 +157,8 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
         Some(config) if first == [HANDSHAKE_RECORD] => {
             let stream = tokio::io::join(incoming, writer);
             let accepted = Box::pin(TlsAcceptor::from(config).accept(stream)).await;
+            let port = PortName::Kafka(login.port.name.clone());
+            security.note_handshake(&port, accepted.as_ref().err());
             let stream = accepted
                 .map_err(|error| handshake_failure(&error).map(|cause| login.report(&cause)))
                 .ok()?;
@@ -165,6 +175,12 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
         _ if login.port.accepts(Method::Plaintext, security) => {
             login.accept_plaintext();
             serve_requests(broker, incoming, incoming, writer, login).await
+        }
+        _ if first[0] == MAGIC[0] => {
+            login.report(NATIVE_CLIENT);
+            let _ = stream.try_read(&mut [0; 1024]);
+            let _ = stream.try_write(&wrong_port(broker));
+            None
         }
         _ => {
             login.report("plaintext was sent to a port that requires TLS; set security.protocol to SSL or SASL_SSL");
@@ -187,12 +203,22 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
     Some(())
 }
 
+/// Tells a client of Ringwood's own protocol why it gets no further.
+fn wrong_port(broker: &Broker) -> Bytes {
+    let detail = "this is the port for Kafka clients, not the node's own, which is 7401 by default";
+    let refused = Refused { detail: detail.into(), reason: RefusedReason::UnexpectedKind.code() };
+    let mut frame = BytesMut::new();
+    let tag = ClusterTag::of(broker.cluster.client().cluster().id);
+    FrameWriter::new(tag).write(&refused, &mut frame);
+    frame.freeze()
+}
+
 /// Any protocol error closes the connection, as it does in Kafka. Returns [`Sender::answered_at`].
 async fn serve_requests<'a>(
     broker: &'a Broker,
     incoming: &'a Incoming<'a>,
     reader: impl AsyncRead + Unpin,
-    writer: impl AsyncWrite + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
     login: Login<'_>,
 ) -> Option<Nanos> {
     let connection = Connection {
@@ -202,6 +228,7 @@ async fn serve_requests<'a>(
         allowance: Semaphore::new(ALLOWANCE),
         waits: RwLock::new(()),
         is_admitting: Cell::new(false),
+        is_native: Cell::new(false),
         sender: Sender::new(broker, incoming),
         owed: OwedReplies::default(),
     };
@@ -221,10 +248,18 @@ async fn serve_requests<'a>(
     tokio::select! {
         biased;
         () = receive => {}
-        _ = connection.reply(incoming, writer, queued, disconnected) => {}
+        _ = connection.reply(incoming, &mut writer, queued, disconnected) => {}
         () = stop => {}
     }
     connection.sender.on_closed();
+    if connection.is_native.get() {
+        let frame = wrong_port(broker);
+        let send = async {
+            writer.write_all(&frame).await?;
+            writer.flush().await
+        };
+        let _ = Box::pin(tokio::time::timeout(TRANSFER_TIMEOUT, send)).await;
+    }
     connection.sender.answered_at()
 }
 
@@ -259,6 +294,10 @@ impl Connection<'_> {
         loop {
             let size = reader.read_u32().await.ok()? as usize;
             self.sender.on_request();
+            if size == u32::from_be_bytes(MAGIC) as usize {
+                self.is_native.set(true);
+                return self.refuse(NATIVE_CLIENT);
+            }
             if broker.counters.is_cut_off.load(Ordering::Relaxed) {
                 return self.refuse("this node reaches no majority of the cluster");
             }

@@ -28,6 +28,7 @@ use ringwood_core::topology::CATALOG;
 use ringwood_kafka::Counters;
 use ringwood_kafka::port::Method;
 use ringwood_net::node::observe::{Compaction, NodeObservation};
+use ringwood_net::security::self_check::Findings;
 
 use super::consumers::Lags;
 use writer::{Writer, seconds};
@@ -59,6 +60,8 @@ pub(super) struct Scrape {
     pub(super) revoked_count: usize,
     pub(super) kafka: Option<Arc<Counters>>,
     pub(super) certificates: Option<Expiries>,
+    pub(super) findings: Findings,
+    pub(super) is_certificate_refused: bool,
 }
 
 impl Collector for Scrape {
@@ -111,6 +114,7 @@ impl Scrape {
         let is_ready = readiness::obstacles(self.id, Duty::Vote, self.node.shards.iter().map(|it| &it.state)).is_empty();
         out.gauge("ready", "Whether /readyz succeeds.", u64::from(is_ready))?;
         out.gauge("alarms", "Alarms that 'ringwood status' lists, over all shards.", self.sum(|it| it.alarms.len() as u64))?;
+        out.gauge("start_problems", "Files or settings that make a restart unsafe; 'ringwood status' names them.", self.findings.start_problems.len())?;
         let own = self.shards().flat_map(|it| &it.obstacles).filter(|it| it.peer().is_none()).cloned();
         let own = Vec::from_iter(own.chain(fitness::recorded(&self.node.shards[0].state.topology, self.id)));
         let unfit = fitness::DUTIES.map(|(name, duty)| (name, u64::from(fitness::judge(duty, own.clone()).is_err())));
@@ -130,6 +134,8 @@ impl Scrape {
             return Ok(());
         };
         out.gauge("revoked_certificates", "Revoked certificates that this node knows of.", self.revoked_count as u64)?;
+        out.gauge("certificate_flaws", "Ports whose certificate is invalid or lacks the advertised host.", self.findings.flaw_count)?;
+        out.gauge("certificate_refused", "Whether the node hands over its logs because clients refuse its certificate.", u64::from(self.is_certificate_refused))?;
         let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it))).chain(listener.map(|it| ("listener", it)));
         let times = kinds().map(|(kind, it)| (kind, it.at));
         out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
@@ -482,6 +488,8 @@ mod tests {
         };
         let mut scrape = Scrape {
             certificates: Some(Expiries::new((0, 1), [(0, 1)])),
+            findings: Findings::default(),
+            is_certificate_refused: false,
             revoked_count: 0,
             id: NodeId(1),
             name: "n1".into(),

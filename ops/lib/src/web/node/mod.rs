@@ -215,6 +215,8 @@ async fn metrics(
         lacks_revocations: context.security.lacks_revocations(),
         revoked_count: context.security.policy().revoked_certificates().len(),
         certificates: context.security.expiries(),
+        findings: context.security.findings(),
+        is_certificate_refused: context.security.certificate_alarm().is_some(),
     };
     Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], scrape.text()).into_response())
 }
