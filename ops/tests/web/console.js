@@ -46,7 +46,7 @@ await withPage(
     };
 
     await page.click("nav a:text('Topics')");
-    await see(page, "#topics tr", /^orders21.*KiBoffavailable$/);
+    await see(page, "#topics tr", /^orders21.*KiBoff2 short of replicas$/);
     await checkPhone(page, "topics");
     await page.click("#topics a");
     await see(page, "#settings tr", /^retention.ms604800000 $/);
@@ -109,7 +109,7 @@ await withPage(
     await page.fill("#key", "customer-4");
     await page.press("#key", "Enter");
     await shows(60, 60);
-    await see(page, "#notes", /Searched 10 of 65 offsets.*64 reads/);
+    await see(page, "#notes", /Searched 10 of 65 offsets. Older and Newer search the rest/);
     await page.click("text=Newest");
     await page.reload();
     await shows(60, 4);

@@ -23,6 +23,10 @@ pub(super) const LIVE: Files = files![
     "chart.js",
     "details.js",
     "records.js",
+    "record-list.js",
+    "record.js",
+    "reading.js",
+    "notes.js",
     "value.js"
 ];
 pub(super) const SIMULATOR: Files = files!["sim.html", "sim.css", "sim.js", "board.js"];

@@ -32,6 +32,18 @@ fn the_detail_pages_show_topics_records_groups_and_leases() {
     succeed(&mut command, "");
 }
 
+#[test]
+fn the_pages_of_topics_cover_all_partitions_and_say_what_is_missing() {
+    let Some(browser) = browser("topic.js") else {
+        return;
+    };
+    let Cluster { fleet, http } = Cluster::start(3, "plain");
+    let mut command = browser(&http[0]);
+    command.arg(current()).arg(fleet.running["n3"].0.id().to_string());
+    command.env("RINGWOOD_ENDPOINTS", fleet.endpoints().join(","));
+    succeed(&mut command, "");
+}
+
 #[tokio::test]
 async fn pages_of_records_are_bounded_and_omit_compacted_and_uncommitted_ones() {
     let Cluster { fleet, http } = Cluster::start(1, "large,paid");

@@ -78,10 +78,13 @@ export class Refused extends Error {
  * @param {string} url
  * @param {number} timeoutMs
  * @param {unknown} [body]
+ * @param {AbortSignal} [stop]
  */
-export async function request(url, timeoutMs, body) {
+export async function request(url, timeoutMs, body, stop) {
+  const timeout = AbortSignal.timeout(timeoutMs);
+  const signal = stop ? AbortSignal.any([timeout, stop]) : timeout;
   const post = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
-  const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs), ...(body ? post : {}) });
+  const response = await fetch(url, { signal, ...(body ? post : {}) });
   if (!response.ok) throw new Refused((await response.text()).trim(), response.status);
   return response.json();
 }

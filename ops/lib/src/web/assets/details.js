@@ -16,7 +16,7 @@ import { LOG_COLUMNS, cell, listCard, logRow, nameCell, note, number, stateBadge
  *   replicas: { node: string, role: string, state: string, lag_bytes: string | null }[], topic: string | null,
  *   settings: [string, string][] }} Log
  * @typedef {{ name: string, partition_count: number, led: number, replica_count: number, is_compacted: boolean,
- *   size_bytes: string | null }} Topic
+ *   size_bytes: string | null, under_replicated: number, state: string }} Topic
  * @typedef {{ name: string, members: number, topics: string[], topic_count: number, partition_count: number,
  *   lag: string | null, state: string, protocol: string }} Group
  * @typedef {{ topic: string, partition: number, member: string | null, committed: string | null,
@@ -24,11 +24,24 @@ import { LOG_COLUMNS, cell, listCard, logRow, nameCell, note, number, stateBadge
  * @typedef {{ name: string, holder: string, token: string, ttl_ms: number, waiting: number }} Lease
  */
 
-/** @type {(path: string, name?: string) => View["source"]} */
+const SETTING_COLUMNS = { Setting: "", Value: "" };
+
+/**
+ * Only the table's parameters go to the node. The offsets of a wide topic would not fit in a request.
+ * @type {(path: string, name?: string) => View["source"]}
+ */
 const source = (path, name) => (params) => {
-  if (name) params.set("name", name);
-  return `api/${path}?${params}`;
+  const query = new URLSearchParams([...params].filter(([key]) => ["search", "page", "sort"].includes(key)));
+  if (name) query.set("name", name);
+  return `api/${path}?${query}`;
 };
+
+/** @param {Topic} topic */
+function topicBadge({ state, partition_count: partitionCount, led, under_replicated: shortCount }) {
+  if (state === "offline") return badge("bad", `${count(partitionCount - led)} without a leader`);
+  if (state === "degraded") return badge("warn", `${count(shortCount)} short of replicas`);
+  return badge("good", state);
+}
 
 /** @param {{ element: HTMLElement }[]} cards */
 const sideBySide = (...cards) => html("div", { class: "columns" }, ...cards.map((it) => it.element));
@@ -56,13 +69,14 @@ function heading(kind, name) {
 /** @type {(name: string) => View} */
 export function logView(name) {
   const [top, records] = [heading("Log", name), recordsCard(name, false)];
-  const replicas = tableCard("Replicas", ["Node", "Role", "State", "#Lag"]);
-  const settings = tableCard("Settings", ["Setting", "Value"]);
+  const replicas = tableCard("Replicas", { Node: "node", Role: "role", State: "state", "#Lag": "lag_bytes" });
+  const settings = tableCard("Settings", SETTING_COLUMNS);
   return {
     title: name,
     element: html("main", {}, top.element, records.element, sideBySide(replicas, settings)),
     source: source("log", name),
     onNavigate: records.refresh,
+    close: records.close,
     /** @param {Log} log */
     show(log) {
       const leader = log.leader ?? badge("bad", "no leader");
@@ -86,7 +100,14 @@ export function logView(name) {
 
 /** @type {() => View} */
 export function topicsView() {
-  const list = listCard("Topics", "Name", ["Topic", "#Partitions", "#Replicas", "#Size", "Compaction", "State"]);
+  const list = listCard("Topics", "Name", {
+    Topic: "name",
+    "#Partitions": "partition_count",
+    "#Replicas": "replica_count",
+    "#Size": "size_bytes",
+    Compaction: "is_compacted",
+    State: "state",
+  });
   /** @param {Topic} it */
   const row = (it) => [
     nameCell("topics", it.name),
@@ -94,11 +115,7 @@ export function topicsView() {
     number(count(it.replica_count)),
     number(size(it.size_bytes)),
     cell(it.is_compacted ? "on" : "off"),
-    cell(
-      it.led === it.partition_count
-        ? badge("good", "available")
-        : badge("bad", `${count(it.partition_count - it.led)} without a leader`),
-    ),
+    cell(topicBadge(it)),
   ];
   return {
     title: "Topics",
@@ -112,12 +129,13 @@ export function topicsView() {
 export function topicView(name) {
   const [top, records] = [heading("Topic", name), recordsCard(name, true)];
   const partitions = listCard("Partitions", "Log or leader", LOG_COLUMNS);
-  const settings = tableCard("Settings", ["Setting", "Value"]);
+  const settings = tableCard("Settings", SETTING_COLUMNS);
   return {
     title: name,
     element: html("main", {}, top.element, records.element, sideBySide(partitions, settings)),
     source: source("topic", name),
     onNavigate: records.refresh,
+    close: records.close,
     /** @param {Topic & { settings: [string, string, boolean][], partitions: Table<import("./table.js").LogRow> }} topic */
     show(topic) {
       top.show(
@@ -125,6 +143,7 @@ export function topicView(name) {
           Size: size(topic.size_bytes),
           "Partitions with a leader": `${count(topic.led)} / ${count(topic.partition_count)}`,
           Replicas: count(topic.replica_count),
+          State: topicBadge(topic),
         },
         " · ",
         link("groups", "", "its consumer groups", { search: name }),
@@ -140,14 +159,14 @@ export function topicView(name) {
 
 /** @type {() => View} */
 export function groupsView() {
-  const list = listCard("Consumer groups", "Group or topic", [
-    "Group",
-    "#Lag",
-    "#Members",
-    "#Partitions",
-    "Topics",
-    "State",
-  ]);
+  const list = listCard("Consumer groups", "Group or topic", {
+    Group: "name",
+    "#Lag": "lag",
+    "#Members": "members",
+    "#Partitions": "partition_count",
+    Topics: "topics.0",
+    State: "state",
+  });
   /** @param {Group} it */
   const row = (it) => [
     nameCell("groups", it.name),
@@ -171,16 +190,16 @@ export function groupsView() {
 /** @type {(name: string) => View} */
 export function groupView(name) {
   const top = heading("Consumer group", name);
-  const list = listCard("Partitions", "Topic, member or host", [
-    "Topic",
-    "#Partition",
-    "#Committed",
-    "#End offset",
-    "#Lag",
-    "Member",
-    "Host",
-    "Records",
-  ]);
+  const list = listCard("Partitions", "Topic, member or host", {
+    Topic: "topic",
+    "#Partition": "partition",
+    "#Committed": "committed",
+    "#End offset": "end_offset",
+    "#Lag": "lag",
+    Member: "member",
+    Host: "host",
+    Records: "",
+  });
   /** @param {Position} it */
   const row = (it) => [
     nameCell("topics", it.topic),
@@ -214,7 +233,13 @@ export function groupView(name) {
 
 /** @type {() => View} */
 export function leasesView() {
-  const list = listCard("Leases", "Lease or holder", ["Lease", "Holder", "#Fencing token", "#TTL", "#Waiting"]);
+  const list = listCard("Leases", "Lease or holder", {
+    Lease: "name",
+    Holder: "holder",
+    "#Fencing token": "token",
+    "#TTL": "ttl_ms",
+    "#Waiting": "waiting",
+  });
   /** @param {Lease} it */
   const row = (it) => [
     html("td", { title: it.name }, it.name),

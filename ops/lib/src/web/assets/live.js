@@ -29,6 +29,7 @@ function navigate() {
   const { kind, name } = route();
   if (viewKey !== `${kind}/${name}`) {
     const old = view.element;
+    view.close?.();
     [view, viewKey, hasData] = [viewOf(kind, name), `${kind}/${name}`, false];
     old.replaceWith(view.element);
     showRefusal(undefined);
@@ -88,7 +89,8 @@ async function poll() {
 }
 
 document.addEventListener("keydown", (event) => {
-  const search = [...view.element.querySelectorAll("input")].filter((it) => it.type === "search").at(-1);
+  const inputs = [...view.element.querySelectorAll("input")];
+  const search = inputs.find((it) => it.id === "text") ?? inputs.filter((it) => it.type === "search").at(-1);
   if (event.key !== "/" || event.target instanceof HTMLInputElement || !search) return;
   event.preventDefault();
   search.focus();

@@ -43,21 +43,21 @@ const TIMEOUT_REASONS = {
 const nodes = listCard(
   "Nodes",
   "Name, address or rack",
-  [
-    "Node",
-    "Address",
-    "State",
-    "Gossip",
-    "#Leads",
-    "#Replicas",
-    "Free disk",
-    "Slowest RTT",
-    "Election timeout",
-    "Version",
-  ],
-  ["nodes", "nodes_page"],
+  {
+    Node: "name",
+    Address: "address",
+    State: "reachable",
+    Gossip: "gossip",
+    "#Leads": "leads",
+    "#Replicas": "replicas",
+    "Free disk": "disk.available",
+    "Slowest RTT": "rtt_us.1",
+    "Election timeout": "timeout_us",
+    Version: "version",
+  },
+  { search: "nodes", page: "nodes_page", sort: "nodes_sort" },
 );
-const logs = listCard("Logs", "Name or leader", LOG_COLUMNS, ["logs", "logs_page"]);
+const logs = listCard("Logs", "Name or leader", LOG_COLUMNS, { search: "logs", page: "logs_page", sort: "logs_sort" });
 byId("nodes-card").replaceWith(nodes.element);
 byId("logs-card").replaceWith(logs.element);
 /** @type {Date | undefined} */

@@ -5,7 +5,8 @@ import { html } from "./common.js";
 /**
  * A page. `show` takes the reply from `source`, and returns a problem if that is out of date.
  * @typedef {{ title: string, element: HTMLElement, source: (params: URLSearchParams) => string,
- *   show: (reply: any) => string | void, showLoss?: () => void, onNavigate?: () => void }} View
+ *   show: (reply: any) => string | void, showLoss?: () => void, onNavigate?: () => void,
+ *   close?: () => void }} View
  * @typedef {Record<string, string | number | undefined>} Changes
  */
 

@@ -1,4 +1,4 @@
-// Tables. The node searches and pages them, so that they stay small in any cluster.
+// Tables. The node searches, sorts and pages them, so that they stay small in any cluster.
 
 import { badge, html, update } from "./common.js";
 import { count, size } from "./format.js";
@@ -11,6 +11,10 @@ import { go, link, route } from "./route.js";
 /**
  * @typedef {{ name: string, leader: string | null, term: string | null, end_offset: string | null,
  *   size_bytes: string | null, lag_bytes: number | null, replicas: [string, string][] }} LogRow
+ * Headings, each with the field of a row by which it sorts, or with none. `#` marks a column of numbers.
+ * @typedef {Record<string, string>} Columns
+ * The parameters of the address that hold a table's state.
+ * @typedef {{ search: string, page: string, sort: string }} Keys
  */
 
 /** @type {Record<string, string>} */
@@ -35,7 +39,18 @@ export function button(text, action, attributes = {}) {
   return element;
 }
 
-export const LOG_COLUMNS = ["Log", "Leader", "#Term", "#End offset", "#Size", "#Lag", "Followers"];
+/** @type {Keys} */
+const MAIN_KEYS = { search: "search", page: "page", sort: "sort" };
+
+export const LOG_COLUMNS = {
+  Log: "name",
+  Leader: "leader",
+  "#Term": "term",
+  "#End offset": "end_offset",
+  "#Size": "size_bytes",
+  "#Lag": "lag_bytes",
+  Followers: "",
+};
 
 /** @param {LogRow} log */
 export function logRow(log) {
@@ -57,14 +72,42 @@ export function logRow(log) {
 const idOf = (title) => title.toLowerCase().replace(" ", "-");
 
 /**
+ * A column's heading. Clicks sort by it, then in reverse, and then restore the table's own order.
+ * @param {string} label
+ * @param {string} field
+ * @param {Keys} keys
+ */
+function columnHead(label, field, keys) {
+  const isNumber = label.startsWith("#");
+  const text = label.replace("#", "");
+  // The largest numbers are usually the interesting ones.
+  const orders = isNumber ? [`-${field}`, field] : [field, `-${field}`];
+  const sort = () => {
+    const next = orders[orders.indexOf(route().params.get(keys.sort) ?? "") + 1];
+    go({ [keys.sort]: next, [keys.page]: undefined });
+  };
+  const element = html("th", isNumber ? { class: "number" } : {}, field ? button(text, sort) : text);
+  return {
+    element,
+    /** @param {string | null} order */
+    show(order) {
+      if (field && order === field) element.ariaSort = "ascending";
+      else if (field && order === `-${field}`) element.ariaSort = "descending";
+      else element.ariaSort = null;
+    },
+  };
+}
+
+/**
  * @param {string} title
- * @param {string[]} columns `#` marks a column of numbers.
+ * @param {Columns} columns
  * @param {HTMLElement[]} controls
  */
-export function tableCard(title, columns, ...controls) {
-  const heads = columns.map((it) => html("th", it.startsWith("#") ? { class: "number" } : {}, it.replace("#", "")));
+export function tableCard(title, columns, keys = MAIN_KEYS, ...controls) {
+  const heads = Object.entries(columns).map(([label, field]) => columnHead(label, field, keys));
+  const headRow = html("tr", {}, ...heads.map((it) => it.element));
   const body = html("tbody", { id: idOf(title) });
-  const table = html("table", { "aria-label": title }, html("thead", {}, html("tr", {}, ...heads)), body);
+  const table = html("table", { "aria-label": title }, html("thead", {}, headRow), body);
   const top = html("div", { class: "row" }, html("h2", {}, title), ...controls);
   return {
     element: html("section", { class: "card" }, top, html("div", { class: "scroll" }, table)),
@@ -73,7 +116,9 @@ export function tableCard(title, columns, ...controls) {
      * @param {HTMLElement[][]} rows
      */
     show(rows, empty = "") {
-      const lines = rows.length > 0 ? rows : [[html("td", { colspan: columns.length, class: "muted" }, empty)]];
+      const order = route().params.get(keys.sort);
+      heads.forEach((it) => it.show(order));
+      const lines = rows.length > 0 ? rows : [[html("td", { colspan: heads.length, class: "muted" }, empty)]];
       lines.forEach((line, at) => update(body.children[at] ?? body.appendChild(html("tr")), line));
       while (body.children.length > lines.length) body.lastChild?.remove();
     },
@@ -84,15 +129,14 @@ export function tableCard(title, columns, ...controls) {
  * A table with a search and pages.
  * @param {string} title
  * @param {string} placeholder
- * @param {string[]} columns
- * @param {string[]} keys The parameters that hold the search and the page.
+ * @param {Columns} columns
  */
-export function listCard(title, placeholder, columns, [searchKey, pageKey] = ["search", "page"]) {
+export function listCard(title, placeholder, columns, keys = MAIN_KEYS) {
   const [id, things] = [idOf(title), title.toLowerCase()];
   let shownPage = 0;
   /** @type {(text: string, name: string, step: number) => HTMLElement} */
   const turner = (text, name, step) =>
-    button(text, () => go({ [pageKey]: shownPage + step || undefined }), {
+    button(text, () => go({ [keys.page]: shownPage + step || undefined }), {
       id: `${id}-${name.toLowerCase()}`,
       "aria-label": `${name} ${things}`,
     });
@@ -107,8 +151,14 @@ export function listCard(title, placeholder, columns, [searchKey, pageKey] = ["s
       "aria-label": `Search ${things}`,
     })
   );
-  search.addEventListener("input", () => go({ [searchKey]: search.value, [pageKey]: undefined }, "replaceState"));
-  const card = tableCard(title, columns, counter, html("div", { class: "row push pager" }, search, previous, next));
+  search.addEventListener("input", () => go({ [keys.search]: search.value, [keys.page]: undefined }, "replaceState"));
+  const card = tableCard(
+    title,
+    columns,
+    keys,
+    counter,
+    html("div", { class: "row push pager" }, search, previous, next),
+  );
   return {
     element: card.element,
     /**
@@ -117,7 +167,7 @@ export function listCard(title, placeholder, columns, [searchKey, pageKey] = ["s
      * @param {(row: Row) => HTMLElement[]} cells
      */
     show({ total, matching, page, first, rows }, cells) {
-      const query = route().params.get(searchKey) ?? "";
+      const query = route().params.get(keys.search) ?? "";
       if (search.value !== query) search.value = query;
       shownPage = page;
       const range = rows.length < matching ? `${count(first + 1)}–${count(first + rows.length)} of ` : "";

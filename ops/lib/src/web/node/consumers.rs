@@ -160,7 +160,7 @@ pub(super) async fn list(
     Ok(Json(listing.select(
         groups,
         |it| Vec::from_iter(it.topics.iter().copied().chain([&it.group.name])),
-        |it| it.row(),
+        Visible::row,
     )))
 }
 

@@ -14,9 +14,9 @@ use ringwood_net::security::{Principal, Resource};
 use serde_json::{Value, json};
 
 use super::page::{Listing, LogRow};
-use super::{Context, Refusal, Reply, not_found, unavailable};
+use super::{Context, Refusal, Reply, not_found, order, unavailable};
 use crate::cli::output::Wide;
-use crate::remote::survey::Log;
+use crate::remote::survey::{Log, Role};
 
 /// The settings of a topic that are shown even if they have their defaults.
 const MAIN_SETTINGS: [&str; 5] = [
@@ -50,13 +50,30 @@ impl Logs {
         topic.partitions.iter().map(|it| self.by_name.get(&it.name))
     }
 
+    /// Whether fewer voters lead or follow than the log has, or than it should have.
+    fn lacks_replicas(&self, view: &LogView) -> bool {
+        let replicas = self.by_name.get(&view.name).into_iter().flat_map(|it| &it.replicas);
+        let active = replicas.filter(|it| it.role == Role::Voter && it.is_active());
+        active.count() < view.voters.len().max(view.wanted_replicas.unwrap_or(0))
+    }
+
     fn topic_row(&self, topic: &Topic<'_>) -> Value {
         let size: Option<u64> = topic.partitions.iter().map(|it| it.size).sum();
-        let led = self.partitions(topic).flatten().filter(|it| it.leader.is_some());
+        let led = self.partitions(topic).flatten().filter(|it| it.leader.is_some()).count();
+        let under_replicated = topic.partitions.iter().filter(|it| self.lacks_replicas(it)).count();
+        let state = if led < topic.partitions.len() {
+            "offline"
+        } else if under_replicated > 0 {
+            "degraded"
+        } else {
+            "available"
+        };
         json!({
             "name": topic.name,
             "partition_count": topic.partitions.len(),
-            "led": led.count(),
+            "led": led,
+            "under_replicated": under_replicated,
+            "state": state,
             "replica_count": topic.partitions[0].voters.len(),
             "is_compacted": topic.partitions[0].is_compacted(),
             "size_bytes": size.map(Wide),
@@ -68,7 +85,7 @@ impl Logs {
 pub(super) async fn log(
     State(context): State<Arc<Context>>,
     Extension(principal): Extension<Principal>,
-    Query(Listing { name, .. }): Query<Listing>,
+    Query(Listing { name, sort, .. }): Query<Listing>,
 ) -> Reply {
     let logs = &context.cluster.value().await?.logs;
     let log = logs
@@ -81,6 +98,9 @@ pub(super) async fn log(
         .and_then(|(topic, _)| topic::find(&logs.overview, topic))
         .filter(|it| it.partitions.iter().any(|it| it.name == name));
     let mut reply = json!(log);
+    let mut replicas = Vec::from_iter(&log.replicas);
+    order::sort(&mut replicas, &sort, |&it| it);
+    reply["replicas"] = json!(replicas);
     reply["topic"] = json!(topic.map(|it| it.name));
     reply["settings"] = json!(settings(log, view));
     Ok(Json(reply))
@@ -114,7 +134,7 @@ pub(super) async fn topics(
     let logs = &context.cluster.value().await?.logs;
     let mut topics = topic::all(logs.catalog()?);
     topics.retain(|it| context.shows(&principal, Kind::Topic, it.name));
-    Ok(Json(listing.select(topics, |it| [it.name], |it| logs.topic_row(&it))))
+    Ok(Json(listing.select(topics, |it| [it.name], |it| logs.topic_row(it))))
 }
 
 pub(super) async fn topic(
@@ -144,7 +164,7 @@ pub(super) async fn topic(
     reply["partitions"] = listing.select(
         logs.partitions(&topic).flatten(),
         |&it| [&it.name].into_iter().chain(&it.leader),
-        LogRow::of,
+        |&it| LogRow::of(it),
     );
     Ok(Json(reply))
 }

@@ -15,6 +15,7 @@ mod elections;
 mod leases;
 mod logs;
 mod metrics;
+mod order;
 mod page;
 mod records;
 mod remote;

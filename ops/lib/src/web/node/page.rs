@@ -1,8 +1,7 @@
-//! The console's data. Searching and paging happen here, so that a reply is small in any cluster.
+//! The console's data. Searching, sorting and paging happen here, so that a reply is small in any cluster.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::convert::identity;
 use std::time::{Duration, Instant};
 
 use ringwood_net::client::admin::{Disk, MemberState, Operation, OperationState, Overview};
@@ -11,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::elections::ElectionRow;
 use super::logs::Logs;
+use super::order;
 use super::watch::{Sample, unix_ms};
 use crate::cli::output::Wide;
 use crate::remote::survey::{Capacity, Log, Role, Survey};
@@ -27,8 +27,10 @@ const OPERATION_COUNT_MAX: usize = 5;
 pub(super) struct Selection {
     nodes: String,
     nodes_page: usize,
+    nodes_sort: String,
     logs: String,
     logs_page: usize,
+    logs_sort: String,
 }
 
 /// The rows that a list on a page of its own shows.
@@ -41,6 +43,18 @@ pub(super) struct Listing {
     search: String,
     #[serde(default)]
     page: usize,
+    #[serde(default)]
+    pub(super) sort: String,
+}
+
+/// The part of a table that a request asks for.
+#[derive(Clone, Copy)]
+struct Window<'a> {
+    search: &'a str,
+    /// See [`order::sort`].
+    sort: &'a str,
+    page: usize,
+    page_size: usize,
 }
 
 impl Listing {
@@ -49,9 +63,15 @@ impl Listing {
         &self,
         rows: impl IntoIterator<Item = T>,
         fields: impl Fn(&T) -> F,
-        show: impl Fn(T) -> R,
+        show: impl Fn(&T) -> R,
     ) -> Value {
-        select(rows, &self.search, self.page, ROWS_PER_PAGE, fields, show)
+        let window = Window {
+            search: &self.search,
+            sort: &self.sort,
+            page: self.page,
+            page_size: ROWS_PER_PAGE,
+        };
+        select(rows, window, fields, show)
     }
 }
 
@@ -129,19 +149,25 @@ impl Snapshot {
     pub(super) fn page(&self, served_by: &str, selection: &Selection, is_admin: bool) -> Value {
         let nodes = select(
             &self.nodes,
-            &selection.nodes,
-            selection.nodes_page,
-            NODES_PER_PAGE,
+            Window {
+                search: &selection.nodes,
+                sort: &selection.nodes_sort,
+                page: selection.nodes_page,
+                page_size: NODES_PER_PAGE,
+            },
             |&it| [&it.name, &it.address].into_iter().chain(&it.rack),
-            identity,
+            |&it| it,
         );
         let logs = select(
             &self.log_rows,
-            &selection.logs,
-            selection.logs_page,
-            LOGS_PER_PAGE,
+            Window {
+                search: &selection.logs,
+                sort: &selection.logs_sort,
+                page: selection.logs_page,
+                page_size: LOGS_PER_PAGE,
+            },
             |&it| [&it.name].into_iter().chain(&it.leader),
-            identity,
+            |&it| it,
         );
         let mut operations = self.operations.clone();
         if !is_admin {
@@ -164,29 +190,29 @@ impl Snapshot {
     }
 }
 
-/// One page of the rows in which a field contains the query. A page beyond the end gives the last.
+/// One page of the rows in which a field contains the search text. A page beyond the end gives the last.
 fn select<T, F: IntoIterator<Item: AsRef<str>>, R: Serialize>(
     rows: impl IntoIterator<Item = T>,
-    query: &str,
-    page: usize,
-    size: usize,
+    window: Window<'_>,
     fields: impl Fn(&T) -> F,
-    show: impl Fn(T) -> R,
+    show: impl Fn(&T) -> R,
 ) -> Value {
-    let query = query.trim().as_bytes();
+    let query = window.search.trim().as_bytes();
     let contains = |text: F::Item| {
         text.as_ref().as_bytes().windows(query.len()).any(|it| it.eq_ignore_ascii_case(query))
     };
     let mut matching = Vec::from_iter(rows);
     let total = matching.len();
     matching.retain(|row| query.is_empty() || fields(row).into_iter().any(contains));
-    let page = page.min(matching.len().saturating_sub(1) / size);
+    order::sort(&mut matching, window.sort, &show);
+    let size = window.page_size;
+    let page = window.page.min(matching.len().saturating_sub(1) / size);
     json!({
         "total": total,
         "matching": matching.len(),
         "page": page,
         "first": page * size,
-        "rows": Vec::from_iter(matching.into_iter().skip(page * size).take(size).map(show)),
+        "rows": Vec::from_iter(matching.iter().skip(page * size).take(size).map(show)),
     })
 }
 
