@@ -1,5 +1,6 @@
 //! Checks in headless Chromium, if installed, that the page draws every plot and makes no requests.
 
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::process::{Command, Output};
@@ -37,14 +38,44 @@ fn browse(name: &str, page: &str) -> Output {
     output.unwrap()
 }
 
-#[test]
-fn a_browser_draws_every_plot_and_fetches_nothing() {
+/// The name of an installed browser. Skips the test and returns `None` if there is none.
+fn find_browser() -> Option<&'static str> {
     let starts = |name: &&str| {
         let version = Command::new(name).arg("--version").output();
         version.is_ok_and(|version| version.status.success())
     };
-    let Some(name) = NAMES.into_iter().find(starts) else {
+    let found = NAMES.into_iter().find(starts);
+    if found.is_none() {
         ringwood_testing::skip(format!("needs one of {NAMES:?}"));
+    }
+    found
+}
+
+#[test]
+fn each_curve_of_a_plot_has_its_own_look() {
+    let Some(name) = find_browser() else {
+        return;
+    };
+    let mut findings = sample("log-0");
+    let run = crate::delivery::tests::subscribed(7, 0);
+    let saved = serde_json::to_string(&run).unwrap();
+    findings.add_annotated(Document::read_annotated(&saved).unwrap().remove(0));
+    let drawn = browse(name, &Html(&findings).to_string()).stdout;
+    let drawn = String::from_utf8_lossy(&drawn);
+
+    let legend = drawn.split("<table class=\"u-legend").nth(1).unwrap();
+    let (legend, _) = legend.split_once("</table>").unwrap();
+    assert!(legend.contains(">floor<") && legend.contains(", delivery<"), "{legend}");
+    let mut looks = HashSet::new();
+    for entry in legend.split("class=\"u-marker\"").skip(1) {
+        let (look, _) = entry.split_once('>').unwrap();
+        assert!(looks.insert(look), "an earlier curve looks like {entry}");
+    }
+}
+
+#[test]
+fn a_browser_draws_every_plot_and_fetches_nothing() {
+    let Some(name) = find_browser() else {
         return;
     };
     let server = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -160,7 +160,7 @@ fn distributions(loads: &[Load<'_>]) -> Plot {
                 _ => None,
             })
             .collect(),
-        style: LineStyle::Dashes,
+        style: LineStyle::Reference,
         colour: 0,
     });
     Plot {

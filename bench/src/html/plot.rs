@@ -49,7 +49,9 @@ pub(super) struct Curve {
 #[serde(rename_all = "lowercase")]
 pub(super) enum LineStyle {
     Line,
-    /// A dashed reference line, drawn across missing values.
+    /// A thick grey line, drawn across missing values.
+    Reference,
+    /// A dashed line that belongs to the line of the same colour.
     Dashes,
     /// A thin line that belongs to the line of the same colour.
     Dotted,

@@ -40,7 +40,15 @@
   };
 
   const colourName = ({ style, colour: number }) =>
-    ({ dashes: "ink", dots: "bad" })[style] ?? `curve-${(number % 7) + 1}`;
+    ({ reference: "faint", dots: "bad" })[style] ?? `curve-${(number % 7) + 1}`;
+
+  // The legend shows a piece of each line, as the top border of its marker.
+  const legendMarkers = (curves) => ({
+    width: (_, at) => ({ reference: 5, dots: 5 })[curves[at - 1].style] ?? 2,
+    dash: (_, at) => ({ dashes: "dashed", dotted: "dotted", dots: "dotted" })[curves[at - 1].style] ?? "solid",
+    stroke: (_, at) => `var(--${colourName(curves[at - 1])})`,
+    fill: () => null,
+  });
 
   const series = (curve) => {
     const { name, style } = curve;
@@ -49,10 +57,10 @@
     return {
       label: name,
       stroke,
-      width: { dots: 0, dotted: 1.25 }[style] ?? 2,
+      width: { reference: 5, dots: 0, dotted: 1.25 }[style] ?? 2,
       dash: { dashes: [6, 5], dotted: [2, 3] }[style],
-      spanGaps: style === "dashes",
-      points: { show: { dashes: true, dots: true, dotted: false }[style], size: 7, stroke, fill: stroke },
+      spanGaps: style === "reference",
+      points: { show: { reference: true, dots: true, dotted: false }[style], size: 7, stroke, fill: stroke },
       // The legend shows the value under the pointer, and nothing without a pointer.
       value: (_, us, __, at) => (at == null ? "" : us == null ? "n/a" : formatLatency(us)),
     };
@@ -99,7 +107,7 @@
       ],
       series: [{ label: x_axis, value: (u, _, __, at) => (at == null ? "" : name(points[at])) },
                ...curves.map(series)],
-      legend: { markers: { width: 0, fill: (_, at) => `var(--${colourName(curves[at - 1])})` } },
+      legend: { markers: legendMarkers(curves) },
       cursor: { drag: { x: false, y: false } },
       hooks: {
         draw: [
