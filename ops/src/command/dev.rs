@@ -361,7 +361,7 @@ fn ready(
     if home.scratch.is_some() {
         text.push_str("  the data is deleted on exit; to keep it, start with --dir DIR\n");
     }
-    text.push_str(&format!("  live page at {page}\n"));
+    text.push_str(&format!("  console at {page}\n"));
     let program = output::program();
     text.push_str("try, in another terminal:\n");
     if profile::selected().is_some() {

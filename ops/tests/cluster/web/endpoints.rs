@@ -81,7 +81,7 @@ fn dev_serves_a_read_only_page_that_refuses_other_sites() {
     let dir = tempdir();
     let mut dev = Dev::start_sparse(dir.path(), 1, &[]);
     let mut lines = (&mut dev.stdout).lines().map(Result::unwrap);
-    let url = lines.find_map(|it| Some(it.strip_prefix("  live page at http://")?.to_owned()));
+    let url = lines.find_map(|it| Some(it.strip_prefix("  console at http://")?.to_owned()));
     let address = &url.unwrap().replace('/', "");
     assert!(get(address, "/").1.contains("<title>Ringwood</title>"));
     assert_eq!(get(address, "/health").0, 404);

@@ -16,7 +16,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     let dir = tempdir();
     let mut dev = Dev::start(dir.path(), &["--nodes", "1", "--secure"]);
     let mut lines = (&mut dev.stdout).lines().map(Result::unwrap);
-    let url = lines.find_map(|it| Some(it.strip_prefix("  live page at https://")?.to_owned()));
+    let url = lines.find_map(|it| Some(it.strip_prefix("  console at https://")?.to_owned()));
     let address = &url.unwrap().replace('/', "");
     let certs = dir.path().join("certs");
     let admin = |args: &str, stdin: &str| {
