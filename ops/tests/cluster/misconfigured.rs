@@ -225,6 +225,12 @@ fn dev_avoids_a_temporary_directory_in_memory() {
 }
 
 #[test]
+fn the_floor_of_a_directory_in_memory_is_refused_with_a_fix_that_works() {
+    let mut bench = command(current(), "bench --floor --dir /dev/shm");
+    exits(&mut bench, "", 5, "fix: use a directory on ext4 or xfs\n");
+}
+
+#[test]
 fn a_directory_with_data_and_without_node_toml_is_not_taken_for_a_new_one() {
     let mut fleet = ringwood_testing::Fleet::start(1, "--logs a --shards 1");
     fleet.feed("append a", "one\n");

@@ -41,6 +41,7 @@ use ringwood_bench::sweep::{Ladder, Sweep};
 use ringwood_bench::workload::Plan;
 use ringwood_net::client::NotCommittedReason;
 use ringwood_net::clock;
+use ringwood_net::disk::DiskError;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Output};
@@ -361,6 +362,10 @@ fn nothing_acked(report: &Report) -> Failure {
 
 pub(crate) fn floor_failure(error: FloorError) -> Failure {
     match error {
+        // The usual fix names `--buffered-io`, which `bench` does not have.
+        FloorError::Disk(DiskError::Volatile { .. } | DiskError::NotDirect { .. }) => {
+            Failure::new(Exit::Refused, error).fix("use a directory on ext4 or xfs")
+        }
         FloorError::Disk(error) => refusal::of_disk(&error),
         FloorError::NoDirectory(_) => {
             Failure::new(Exit::Refused, error).fix("set --dir to an existing directory")
