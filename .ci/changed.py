@@ -32,6 +32,7 @@ PAGES = {
     "docs/reference/client-protocol.md": "core/tests/it",
     "docs/reference/peer-protocol.md": "core/tests/it",
     "docs/use/embedding.md": "net/tests/it",
+    "docs/use/getting-started.md": "ops/tests/kafka/",
     "docs/use/kafka.md": "ops/tests/kafka/",
 }
 # The files that select each further stage.

@@ -3,7 +3,7 @@
 
 # They need outside programs.
 client_tests=(
-    kafka::{clients::,commands::kcat,groups::consumer::,leaders::,oracle::,programs::,python::}
+    kafka::{clients::,commands::kcat,groups::consumer::,guide::,leaders::,oracle::,programs::,python::}
     security::{kafka,logins,namespaces,oauth}:: web::{console,pages,prometheus,secure}::
     backup::stores::s3_ tiering::records_in_s3
 )

@@ -9,6 +9,7 @@ mod defaults;
 mod differential;
 mod fetch;
 mod groups;
+mod guide;
 mod isolation;
 mod large;
 mod leaders;
