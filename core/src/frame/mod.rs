@@ -202,6 +202,7 @@ impl Gate {
     /// # Errors
     ///
     /// [`Refusal::Misplaced`].
+    #[inline]
     pub const fn judge(self, kind: Kind) -> Result<(), Refusal> {
         let (passes, lane) = match self {
             Self::Any => (true, None),

@@ -123,7 +123,10 @@ impl Positional for BodyOut<'_> {
 impl Writer<Failure> for BodyOut<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.out.extend_from_slice(bytes);
+        // rkyv also writes the padding that aligns the root, which is usually empty.
+        if !bytes.is_empty() {
+            self.out.extend_from_slice(bytes);
+        }
         Ok(())
     }
 }

@@ -155,9 +155,10 @@ impl<'a> Block<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn fragment(&self) -> Option<&'a [u8]> {
-        let is_configuration = self.header.kind == BlockKind::Configuration;
-        let append = self.appends().next().filter(|_| is_configuration)?;
-        append.payload.strip_prefix(&[TAG_FRAGMENT])
+        if self.header.kind != BlockKind::Configuration {
+            return None;
+        }
+        self.appends().next()?.payload.strip_prefix(&[TAG_FRAGMENT])
     }
 
     /// Whether a log with this start no longer needs it.

@@ -323,7 +323,9 @@ impl AppendHeader {
         Ok(())
     }
 
+    #[inline]
     pub(super) fn read(bytes: &[u8]) -> Self {
+        let bytes = &bytes[..APPEND_HEADER_SIZE];
         Self {
             payload_sum: u32_at(bytes, 0),
             payload_size: u32_at(bytes, 4),
@@ -373,18 +375,29 @@ pub const fn append_size(payload_size: usize) -> usize {
 
 /// Checksums the header (with sum zeroed) and the append headers, whose bounds must be valid.
 pub(super) fn block_sum(header: &[u8], appends: &[u8], append_count: u32) -> u32 {
-    let mut unsummed: [u8; BLOCK_HEADER_SIZE] =
-        header[..BLOCK_HEADER_SIZE].try_into().expect("sliced to its size");
-    put_u32(&mut unsummed, SUM_AT, 0);
+    // Each update has a fixed cost, so the headers are gathered first.
+    let mut gathered = [0; BLOCK_HEADER_SIZE + 6 * APPEND_HEADER_SIZE];
+    gathered[..BLOCK_HEADER_SIZE].copy_from_slice(&header[..BLOCK_HEADER_SIZE]);
+    put_u32(&mut gathered, SUM_AT, 0);
+    let mut size = BLOCK_HEADER_SIZE;
     let mut sum = Sum::new();
-    sum.update(&unsummed);
     let mut at = 0;
     for _ in 0..append_count {
-        sum.update(&appends[at..at + APPEND_HEADER_SIZE]);
-        at += append_size(AppendHeader::read(&appends[at..]).payload_size as usize);
+        if size == gathered.len() {
+            sum.update(&gathered);
+            size = 0;
+        }
+        let append = &appends[at..at + APPEND_HEADER_SIZE];
+        gathered[size..size + APPEND_HEADER_SIZE].copy_from_slice(append);
+        size += APPEND_HEADER_SIZE;
+        at += append_size(AppendHeader::read(append).payload_size as usize);
     }
+    sum.update(&gathered[..size]);
     sum.value()
 }
+
+// Append headers fill the gathered bytes exactly, also without the block's header.
+const _: () = assert!(BLOCK_HEADER_SIZE.is_multiple_of(APPEND_HEADER_SIZE));
 
 /// A block with verified checksums and record framing.
 #[derive(Clone, Copy, Debug)]
@@ -472,8 +485,10 @@ impl<'a> Block<'a> {
     /// The log's new start, if this is a trim.
     #[must_use]
     pub fn trim(&self) -> Option<Offset> {
-        let is_trim = self.header.kind == BlockKind::Trim;
-        let append = self.appends().next().filter(|_| is_trim)?;
+        if self.header.kind != BlockKind::Trim {
+            return None;
+        }
+        let append = self.appends().next()?;
         Some(Offset(u64_at(append.payload, 0)))
     }
 

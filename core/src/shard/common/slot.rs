@@ -143,6 +143,12 @@ impl SlotSet {
     }
 
     #[inline]
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
+        let word = self.bits.get(slot.index as usize / 64);
+        word.is_some_and(|word| word >> (slot.index % 64) & 1 == 1)
+    }
+
+    #[inline]
     pub(crate) fn insert(&mut self, slot: Slot) {
         let index = slot.index as usize;
         if index >= self.generations.len() {

@@ -19,7 +19,7 @@ pub(super) struct BeatSchedule {
     /// The groups that may not be quiescent.
     active: SlotSet,
     urgent: SlotSet,
-    /// The groups that have woken since their last turn.
+    /// The groups that have woken since their last turn. All are in `active`.
     busy: SlotSet,
     /// Where the rotation over `active` continues.
     cursor: Cursor,
@@ -29,8 +29,10 @@ pub(super) struct BeatSchedule {
 
 impl BeatSchedule {
     pub(super) fn activate(&mut self, slot: Slot) {
-        self.active.insert(slot);
-        self.busy.insert(slot);
+        if !self.busy.contains(slot) {
+            self.active.insert(slot);
+            self.busy.insert(slot);
+        }
     }
 
     pub(super) fn make_urgent(&mut self, slot: Slot) {
@@ -41,6 +43,7 @@ impl BeatSchedule {
     pub(super) fn remove(&mut self, slot: Slot) {
         self.active.remove(slot);
         self.urgent.remove(slot);
+        self.busy.remove(slot);
     }
 
     /// The urgent groups and the next few others, in slot order. None is urgent afterwards.
