@@ -38,6 +38,14 @@ pub struct Entry {
     pub(super) stored_size: u32,
 }
 
+/// The size without trailing zeros. Those fill half a sector on average, so they are skipped in pieces first.
+fn size_without_zeros(mut bytes: &[u8]) -> usize {
+    while let Some(rest) = bytes.strip_suffix(&[0; 64]) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|it| *it != 0).map_or(0, |at| at + 1)
+}
+
 /// Replaces the contents of `pack` by a pack of these writes, and returns its entries.
 pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Vec<Entry> {
     assert!(writes.len() <= ENTRY_COUNT_MAX, "batches are bounded");
@@ -50,7 +58,7 @@ pub(super) fn encode(writes: &[(Segment, u64, &[u8])], pack: &mut Vec<u8>) -> Ve
         header.put_u32_le(field);
     }
     for &(segment, position, bytes) in writes {
-        let stored_size = bytes.iter().rposition(|it| *it != 0).map_or(0, |at| at + 1);
+        let stored_size = size_without_zeros(bytes);
         let entry =
             Entry { segment, position, size: bytes.len() as u32, stored_size: stored_size as u32 };
         header.put_u32_le(segment.0.0);

@@ -333,7 +333,9 @@ impl Groups {
 
     /// Gives a sleeping group's Raft the timeouts and the durable LSN, without waking it.
     pub(crate) fn update_sleeper(&mut self, slot: Slot) {
-        self.apply_tuning(slot);
+        if self.list[slot].tuned_in != self.tuning_version {
+            self.apply_tuning(slot);
+        }
         let entry = &mut self.list[slot];
         if entry.attention == Attention::None {
             entry.group.raft_mut().passed_over(self.durable);
