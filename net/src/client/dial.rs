@@ -148,10 +148,14 @@ async fn await_answer(
             break false;
         }
         progress.note();
-        let chunk = decrypt(&mut tls, &mut buffer)?;
-        if let Some(tls) = &mut tls {
-            stream.write_all(&tls.encrypt(&[])).await?;
-        }
+        let decrypted = decrypt(&mut tls, &mut buffer);
+        // After a failure this sends the alert, from which a node learns that clients refuse its certificate.
+        let written = match &mut tls {
+            Some(tls) => stream.write_all(&tls.encrypt(&[])).await,
+            None => Ok(()),
+        };
+        let chunk = decrypted?;
+        written?;
         received.extend_from_slice(&chunk);
         assembler.take_released().for_each(drop);
         assembler.push(chunk);

@@ -1,9 +1,11 @@
 //! Compares this node's findings about itself with those of the others, and applies them to a planned stop.
 
+use std::io;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::{Check, Refusal};
+use ringwood_core::client::LinkFault;
 use tokio::time::sleep;
 
 use super::Control;
@@ -36,10 +38,11 @@ impl Control {
             nodes.push(self.catalog().find_node(name)?);
         }
         for (node, answer) in self.ask_all::<Findings>(nodes, Local::SelfCheck).await {
-            let Ok((_, findings)) = answer else {
-                continue;
+            let problem = match answer {
+                Ok((_, findings)) => findings.start_problems.into_iter().next(),
+                Err(error) => expiry_in(&error),
             };
-            if let Some(problem) = findings.start_problems.first() {
+            if let Some(problem) = &problem {
                 let (cause, fix) = problem.split_once("; ").unwrap_or((problem, "correct that"));
                 let reason = not_ready(self.catalog().topology().name_of(node), cause);
                 return Err(Refusal::new(Check::Invalid, reason, fix));
@@ -47,6 +50,13 @@ impl Control {
         }
         Ok(())
     }
+}
+
+/// No node can ask one whose certificate has expired, so the failed handshake is the answer.
+fn expiry_in(error: &io::Error) -> Option<String> {
+    let text = error.to_string();
+    let cause = text.strip_prefix(LinkFault::TLS_PREFIX)?;
+    cause.starts_with("the node's certificate expired").then(|| cause.to_owned())
 }
 
 pub(super) fn not_ready(node: &str, problem: &str) -> String {

@@ -33,7 +33,7 @@ pub fn certificate_problem(error: &CertificateError) -> String {
         }
         // A CA with the same name and another key gives a bad signature.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "was not issued by a trusted CA; use the cluster's CA file, and certificates from that CA".into()
+            "was not issued by a trusted CA; use the cluster's CA file, and certificates from that CA with their intermediates".into()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names = presented.iter().map(|it| it.split_once('(').map_or(&**it, |(_, name)| name.trim_matches([')', '"'])));

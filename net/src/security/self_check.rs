@@ -2,18 +2,24 @@
 //! stop its next start.
 //!
 //! A node whose own chain is invalid is unfit to lead. A flaw of one port proves less, because its clients may
-//! use another name or may not exist. It makes the node unfit only if the port's clients all refuse it, and
-//! most other nodes have no flaw.
+//! use another name or may not exist. It makes the node unfit only while clients refuse it, and most other
+//! nodes have no flaw. Only a client's TLS alert about the certificate is a refusal. A health check sends none.
 
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
-use rustls::Error;
+use ringwood_core::id::Nanos;
+use rustls::{AlertDescription as Alert, Error};
 use serde::{Deserialize, Serialize};
 
 use super::served::Flaw;
 use super::{Security, Tls, TlsError};
+use crate::clock;
 use crate::threading::lock;
+
+/// A client's refusal or acceptance counts for this long. Clients rarely connect to an unfit node, so only leading again
+/// can show whether they still refuse it.
+const EVIDENCE_TTL: Nanos = Nanos::from_millis(600_000);
 
 /// A port whose address clients are told.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +45,8 @@ pub enum Source {
     /// With the name of a Kafka listener that has its own certificate.
     Listener(String),
     Settings,
+    /// A start has only this machine's clock, and not yet the peers'.
+    Clock,
 }
 
 /// The answer to `Local::SelfCheck`.
@@ -47,24 +55,43 @@ pub enum Source {
 pub struct Findings {
     /// The ports whose certificate has a flaw, even if their clients accept it.
     pub flaw_count: usize,
-    /// The flaws that no client has accepted.
+    /// The flaws, except those that clients accept.
     pub warnings: Vec<String>,
     /// Why the node would not start again, or would start with files that it has refused.
     pub start_problems: Vec<String>,
 }
 
-/// What a port's clients have made of its flaw. It only moves down this list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Reception {
-    Untried,
-    Refused,
-    Accepted,
-}
-
 #[derive(Debug)]
 struct PortFlaw {
     text: String,
-    reception: Reception,
+    /// When a client last refused the certificate, and when one last accepted it.
+    refused_at: Option<Nanos>,
+    accepted_at: Option<Nanos>,
+}
+
+impl PortFlaw {
+    fn is_accepted(&self, now: Nanos) -> bool {
+        self.accepted_at.is_some_and(|at| now.since(at) < EVIDENCE_TTL)
+    }
+
+    fn is_refused(&self, now: Nanos) -> bool {
+        self.refused_at.is_some_and(|at| now.since(at) < EVIDENCE_TTL) && !self.is_accepted(now)
+    }
+}
+
+/// Whether a handshake has failed because the client refuses a certificate whose CA it trusts.
+fn is_refusal(failure: &io::Error) -> bool {
+    let Some(Error::AlertReceived(alert)) = failure.get_ref().and_then(|it| it.downcast_ref())
+    else {
+        return false;
+    };
+    matches!(
+        alert,
+        Alert::BadCertificate
+            | Alert::CertificateUnknown
+            | Alert::CertificateExpired
+            | Alert::UnsupportedCertificate
+    )
 }
 
 #[derive(Debug, Default)]
@@ -80,12 +107,12 @@ pub(super) struct State {
 }
 
 impl State {
-    fn refused_flaw(&self) -> Option<&PortFlaw> {
-        self.flaws.values().find(|it| it.reception == Reception::Refused)
+    fn refused_flaw(&self, now: Nanos) -> Option<&PortFlaw> {
+        self.flaws.values().find(|it| it.is_refused(now))
     }
 
-    fn alarm(&self) -> Option<String> {
-        let cause = match (&self.invalid, self.refused_flaw()) {
+    fn alarm(&self, now: Nanos) -> Option<String> {
+        let cause = match (&self.invalid, self.refused_flaw(now)) {
             (Some(cause), _) => cause,
             (None, Some(flaw)) if self.is_exception => &flaw.text,
             _ => return None,
@@ -102,14 +129,20 @@ impl State {
         if self.flaws.get(port).is_some_and(|it| it.text == text) {
             return false;
         }
-        let flaw = PortFlaw { text: text.to_owned(), reception: Reception::Untried };
+        let flaw = PortFlaw { text: text.to_owned(), refused_at: None, accepted_at: None };
         self.flaws.insert(port.clone(), flaw);
         true
     }
 
-    fn note(&mut self, port: &PortName, reception: Reception) {
-        if let Some(flaw) = self.flaws.get_mut(port) {
-            flaw.reception = flaw.reception.max(reception);
+    fn on_handshake(&mut self, now: Nanos, port: &PortName, failure: Option<&io::Error>) {
+        let Some(flaw) = self.flaws.get_mut(port) else {
+            return;
+        };
+        match failure {
+            Some(failure) if is_refusal(failure) => flaw.refused_at = Some(now),
+            // A native client can use a node by any name. A Kafka client uses another name only to bootstrap.
+            None if *port == PortName::Node => flaw.accepted_at = Some(now),
+            _ => {}
         }
     }
 }
@@ -118,7 +151,13 @@ impl State {
 impl Security {
     /// Records the `HOST:PORT` of a port that shows the node's own certificate.
     pub fn advertise(&self, port: PortName, address: String) {
-        lock(&self.0.self_check).advertised.insert(port, address);
+        let known = lock(&self.0.self_check).advertised.insert(port, address.clone());
+        // The other nodes must not take this one for flawless in the meantime.
+        if known != Some(address)
+            && let Some(tls) = &self.0.tls
+        {
+            self.verify_own(tls);
+        }
     }
 
     /// Records the verdict on the certificate that a port shows, and logs a new flaw.
@@ -132,15 +171,7 @@ impl Security {
 
     /// Records the end of a handshake with a client that is not a node. Nodes do not check hosts.
     pub fn note_handshake(&self, port: &PortName, failure: Option<&io::Error>) {
-        let error = failure.and_then(|it| it.get_ref()?.downcast_ref::<Error>());
-        // A client sends its own certificate only after it has accepted the server's.
-        let has_answered =
-            matches!(error, Some(Error::InvalidCertificate(_) | Error::NoCertificatesPresented));
-        if failure.is_none() {
-            lock(&self.0.self_check).note(port, Reception::Accepted);
-        } else if !has_answered {
-            lock(&self.0.self_check).note(port, Reception::Refused);
-        }
+        lock(&self.0.self_check).on_handshake(clock::now(), port, failure);
     }
 
     /// Replaces what these files would do to the next start.
@@ -155,7 +186,7 @@ impl Security {
     #[must_use]
     pub fn findings(&self) -> Findings {
         let state = lock(&self.0.self_check);
-        let unaccepted = state.flaws.values().filter(|it| it.reception != Reception::Accepted);
+        let unaccepted = state.flaws.values().filter(|it| !it.is_accepted(clock::now()));
         let mut findings = Findings {
             flaw_count: state.flaws.len(),
             warnings: unaccepted.map(|it| it.text.clone()).collect(),
@@ -173,11 +204,11 @@ impl Security {
     /// Why the node must hand over its logs.
     #[must_use]
     pub fn certificate_alarm(&self) -> Option<String> {
-        lock(&self.0.self_check).alarm()
+        lock(&self.0.self_check).alarm(clock::now())
     }
 
     pub(crate) fn has_refused_flaw(&self) -> bool {
-        lock(&self.0.self_check).refused_flaw().is_some()
+        lock(&self.0.self_check).refused_flaw(clock::now()).is_some()
     }
 
     /// Records whether most other nodes have no flaw.
@@ -197,6 +228,8 @@ impl Security {
         let invalid = tls.verify(None).err().map(describe);
         let is_valid = invalid.is_none();
         lock(&self.0.self_check).invalid = invalid;
+        let at_start = tls.verify_by_own_clock().err().filter(|_| is_valid);
+        self.set_start_problem(Source::Clock, at_start.map(describe));
         if is_valid {
             for (port, address) in self.advertised() {
                 self.set_flaw(&port, tls.verify(Some(&address)).err().map(describe));
@@ -209,27 +242,52 @@ impl Security {
 mod tests {
     use super::*;
 
+    fn alert(alert: Alert) -> Option<io::Error> {
+        Some(io::Error::new(io::ErrorKind::InvalidData, Error::AlertReceived(alert)))
+    }
+
+    fn flawed(port: &PortName) -> State {
+        let mut state = State { is_exception: true, ..State::default() };
+        // What clients made of an earlier certificate does not count.
+        state.on_handshake(Nanos(0), port, None);
+        assert!(state.set_flaw(port, Some("no host")));
+        state
+    }
+
     #[test]
-    fn a_flaw_raises_an_alarm_only_if_clients_refuse_it_and_other_nodes_lack_it() {
-        use Reception::{Accepted, Refused};
-        for (receptions, is_exception, has_alarm) in [
-            (&[][..], true, false),
-            (&[Refused], false, false),
-            (&[Refused], true, true),
-            (&[Refused, Accepted], true, false),
-            (&[Accepted, Refused], true, false),
+    fn only_an_alert_about_the_certificate_is_a_refusal() {
+        for (failure, has_alarm) in [
+            (None, false),
+            (Some(io::ErrorKind::UnexpectedEof.into()), false),
+            (alert(Alert::UnknownCA), false),
+            (alert(Alert::ProtocolVersion), false),
+            (alert(Alert::BadCertificate), true),
+            (alert(Alert::CertificateUnknown), true),
+            (alert(Alert::CertificateExpired), true),
         ] {
-            let mut state = State { is_exception, ..State::default() };
-            // What clients made of an earlier certificate does not count.
-            state.note(&PortName::Node, Accepted);
-            assert!(state.set_flaw(&PortName::Node, Some("no host")));
-            for reception in receptions {
-                state.note(&PortName::Node, *reception);
-                assert!(!state.set_flaw(&PortName::Node, Some("no host")));
-            }
-            assert_eq!(state.alarm().is_some(), has_alarm, "{receptions:?}");
-            state.set_flaw(&PortName::Node, None);
-            assert_eq!(state.alarm(), None);
+            let mut state = flawed(&PortName::Node);
+            state.on_handshake(Nanos(1), &PortName::Node, failure.as_ref());
+            assert!(!state.set_flaw(&PortName::Node, Some("no host")));
+            assert_eq!(state.alarm(Nanos(1)).is_some(), has_alarm, "{failure:?}");
+            assert_eq!(state.alarm(Nanos(1).after(EVIDENCE_TTL)), None);
+            state.is_exception = false;
+            assert_eq!(state.alarm(Nanos(1)), None);
+        }
+    }
+
+    #[test]
+    fn a_success_excuses_only_the_native_port_and_only_for_a_time() {
+        let refusal = alert(Alert::BadCertificate);
+        for (port, is_excused) in [(PortName::Node, true), (PortName::Kafka("a".into()), false)] {
+            let mut state = flawed(&port);
+            state.on_handshake(Nanos(1), &port, refusal.as_ref());
+            state.on_handshake(Nanos(2), &port, None);
+            assert_eq!(state.alarm(Nanos(3)).is_none(), is_excused);
+            let later = Nanos(2).after(EVIDENCE_TTL);
+            state.on_handshake(later, &port, refusal.as_ref());
+            assert!(state.alarm(later).is_some());
+            state.set_flaw(&port, None);
+            assert_eq!(state.alarm(later), None);
         }
     }
 }

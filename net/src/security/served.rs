@@ -20,7 +20,14 @@ pub enum Flaw {
     /// Clients that connect to the advertised host refuse it. Those that use another name may not.
     #[error("{0}")]
     Host(String),
+    /// Some kinds of clients accept it. Only a listener's own chain can have this flaw.
+    #[error("{0}")]
+    Disputed(String),
 }
+
+/// A path starts with the leaf and its issuer. Clients that trust the issuer's own issuer ignore the rest, such as an
+/// expired cross-signature of a root.
+const NEEDED_COUNT: usize = 2;
 
 /// The CAs that the clients of a port trust.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +72,12 @@ pub fn verify(
         }
         None => {
             let path = path(chain, now);
-            check_dates(&path, now)?;
+            check_dates(&path[..path.len().min(NEEDED_COUNT)], now)?;
             check_usage(&path)?;
+            if let Some(address) = address {
+                check_host(&leaf, address).map_err(|flaw| by_common_name(&path, address, flaw))?;
+            }
+            return check_dates(&path, now).map_err(|flaw| Flaw::Disputed(flaw.to_string()));
         }
     }
     match address {
@@ -82,15 +93,40 @@ pub fn verify(
 /// The flaw of the new chain.
 pub fn check_renewal(old: &Result<(), Flaw>, new: Result<(), Flaw>) -> Result<(), Flaw> {
     match (old, &new) {
-        (Ok(()), _) | (Err(Flaw::Host(_)), Err(Flaw::Chain(_))) => new,
+        (_, Err(Flaw::Disputed(_))) => Ok(()),
+        (Ok(()) | Err(Flaw::Disputed(_)), _) | (Err(Flaw::Host(_)), Err(Flaw::Chain(_))) => new,
         (Err(_), _) => Ok(()),
     }
+}
+
+/// Without the clients' CAs, only the chain in use shows that a new leaf needs an intermediate.
+///
+/// # Errors
+/// If the new chain lacks its issuer, which the old one has as an intermediate.
+pub fn check_intermediate_kept(
+    old: &[CertificateDer<'_>],
+    new: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), Flaw> {
+    if let [leaf] = &path(new, now)[..]
+        && let [_, issuer, ..] = &path(old, now)[..]
+        && leaf.issuer() == issuer.subject()
+    {
+        return Err(Flaw::Chain(format!(
+            "the intermediate certificate {} is missing; use the file with the full chain",
+            issuer.subject()
+        )));
+    }
+    Ok(())
 }
 
 /// The start and end of the validity of whichever certificate ends first, in seconds since 1970.
 #[must_use]
 pub fn first_to_expire(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<(i64, i64)> {
-    path(chain, now).iter().map(dates).min_by_key(|(_, end)| *end)
+    let mut all = Vec::from_iter(path(chain, now).iter().map(dates));
+    let mut optional = all.split_off(all.len().min(NEEDED_COUNT));
+    optional.retain(|(_, end)| *end >= now.as_secs().cast_signed());
+    all.into_iter().chain(optional).min_by_key(|(_, end)| *end)
 }
 
 /// The host of `HOST:PORT`, without the brackets of an IPv6 address.
@@ -174,6 +210,21 @@ fn check_usage(path: &[X509Certificate<'_>]) -> Result<(), Flaw> {
         }
     }
     Ok(())
+}
+
+/// OpenSSL and Java take the common name as the host if the certificate has no alternative names. Go and rustls do not.
+fn by_common_name(path: &[X509Certificate<'_>], address: &str, flaw: Flaw) -> Flaw {
+    let Some(leaf) = path.first().filter(|it| matches!(it.subject_alternative_name(), Ok(None)))
+    else {
+        return flaw;
+    };
+    let mut names = leaf.subject().iter_common_name().filter_map(|it| it.as_str().ok());
+    if !names.any(|it| it.eq_ignore_ascii_case(host_of(address))) {
+        return flaw;
+    }
+    Flaw::Disputed(format!(
+        "the certificate has the host of {address} only as its common name, which some clients refuse; add it to subjectAltName"
+    ))
 }
 
 fn check_host(leaf: &ParsedCertificate<'_>, address: &str) -> Result<(), Flaw> {

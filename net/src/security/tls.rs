@@ -139,6 +139,12 @@ impl Tls {
         self.loaded().verify(address, AgreedTime::now())
     }
 
+    /// Verifies the chain in use as a start would, which cannot ask the peers for the time.
+    pub(super) fn verify_by_own_clock(&self) -> Result<(), Flaw> {
+        let date = Duration::from_secs(crate::clock::date().0);
+        self.loaded().verify(None, UnixTime::since_unix_epoch(date))
+    }
+
     /// The certificate's file.
     #[doc(hidden)]
     #[must_use]

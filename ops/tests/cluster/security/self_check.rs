@@ -160,6 +160,7 @@ fn a_node_whose_intermediate_expires_hands_over_its_logs() {
     fleet.feed("append a", "x\n");
     let cause = "the intermediate certificate CN=middle expired on";
     await_log(&fleet, "n3", &format!("clients refuse this node: certs/n3.crt: {cause}"));
+    fleet.fails(5, "node safe-to-stop n3", "n3 is not ready for a restart");
     fleet.fails(5, "serve n3 --tls-cert certs/n3.crt", cause);
     let check = fleet.output("serve n3 --tls-cert certs/n3.crt --check");
     assert!(String::from_utf8_lossy(&check.stdout).contains(cause), "{check:?}");
@@ -197,14 +198,57 @@ fn a_listeners_chain_is_checked_too() {
     eventually("the status warns", || warnings(&fleet).contains(cause));
     assert!(metrics(&fleet, &http).contains("ringwood_certificate_flaws 1"));
     lead(&fleet, &["a"]);
-    // The start of a handshake that its client gives up.
+    // A health check gives up its handshake, which is no refusal.
     Stream::connect(&kafka).write(&[0x16, 3, 1]);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert!(is_ready(&http));
+    assert!(!fleet.succeeds(&format!("status --endpoints {kafka}")));
     fleet.await_alarm("clients refuse this node: Kafka listener 'default'");
     fleet.await_leaders("n3 hands over", |it| ["n1", "n2"].contains(&it[0]));
     assert!(!is_ready(&http));
 
     issue_through_intermediate(&fleet, "public", host, &[-60, 86_400]);
     fleet.await_health();
+
+    issue_through_intermediate(&fleet, "public", host, &[]);
+    await_log(&fleet, "n3", "the intermediate certificate CN=middle is missing");
+}
+
+#[test]
+fn a_listener_takes_a_renewal_that_only_some_clients_refuse() {
+    let mut fleet = secure_fleet(1, "--logs a", "");
+    let kafka = unused_address();
+    let host = host_of(&kafka);
+    fleet.run(&format!("cert issue --node public --host {host}"));
+    let flags = format!(
+        "--tls-cert certs/n1.crt --kafka {kafka} --kafka-listener-cert default=certs/public.crt"
+    );
+    serve(&mut fleet, "n1", &flags);
+    let key = fs::read_to_string(fleet.dir("certs/public.key")).unwrap();
+    let key = KeyPair::from_pem(&key).unwrap();
+    let [old_root, mut root, middle] = ["old", "root", "middle"].map(|name| {
+        let mut authority = subject(name, None, &[]);
+        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        authority
+    });
+    root.not_after = time::OffsetDateTime::now_utc() - time::Duration::DAY;
+    let signed = |params: &CertificateParams, by: &CertificateParams| {
+        params.signed_by(&key, &Issuer::from_params(by, &key)).unwrap().pem()
+    };
+    let intermediate = signed(&middle, &root);
+    let cross_signed = signed(&subject("public", None, &[host]), &middle)
+        + &intermediate
+        + &signed(&root, &old_root);
+    let without_names = signed(&subject(host, None, &[]), &middle) + &intermediate;
+    for (chain, cause) in
+        [(cross_signed, "CN=root expired on"), (without_names, "only as its common name")]
+    {
+        fs::write(fleet.dir("certs/public.crt"), chain).unwrap();
+        await_log(&fleet, "n1", cause);
+        eventually(cause, || warnings(&fleet).contains(cause));
+        eventually("the files are in use", || !warnings(&fleet).contains("restart"));
+        fleet.run(&format!("serve n1 {flags} --check"));
+    }
 }
 
 #[test]
