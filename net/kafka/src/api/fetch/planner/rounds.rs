@@ -32,7 +32,8 @@ impl History {
             return;
         }
         self.record_size = Some((page.stored_size as u64).div_ceil(page.end - page.from) as usize);
-        if page.stored_size > read.size + HEADERS_SIZE {
+        // A block that exceeds only an estimate says nothing about blocks that exceed a limit.
+        if page.stored_size > read.size + HEADERS_SIZE && read.reach != Reach::Estimate {
             let first_size = match page.parts.first() {
                 Some(Part::Batch { batch, .. }) => batch.bytes().len(),
                 Some(Part::Messages(messages)) => messages[0].message.size(),
