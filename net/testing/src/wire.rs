@@ -125,7 +125,7 @@ impl Wire {
     /// Whether the node neither sends anything nor closes the connection for `duration`.
     pub fn is_silent_for(&mut self, duration: Duration) -> bool {
         self.set_timeout(duration);
-        let silent = self.socket.read(&mut [0; 1]);
+        let silent = read(&mut self.socket, &mut [0; 1]);
         silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
@@ -200,7 +200,7 @@ impl Wire {
             }
             self.assembler.take_released().for_each(drop);
             let mut chunk = vec![0; 64 << 10];
-            match self.socket.read(&mut chunk) {
+            match read(&mut self.socket, &mut chunk) {
                 Ok(0) => return Answer::Closed,
                 Ok(size) => {
                     chunk.truncate(size);
@@ -279,5 +279,15 @@ impl Wire {
         // A connection reset after the reply also ends the read.
         let _ = self.socket.read_to_end(&mut bytes);
         String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+/// The kernel interrupts a thread that has closed a ring, and does not restart a read that has a timeout.
+fn read(socket: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+    loop {
+        match socket.read(buffer) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
     }
 }
