@@ -136,7 +136,10 @@ fn explain(exchange: &Exchange, shares: &[Share<'_>], verdict: &mut Verdict) {
     for (at, share) in shares.iter().enumerate() {
         let earlier = &shares[..at];
         if share.counts.ringwood > share.counts.kafka && !earlier.iter().any(has_left_room) {
-            match reordering {
+            // A small batch can shrink when it is decompressed.
+            let has_shrunk =
+                size(share.returned()) < size(&share.produced[..share.counts.ringwood]);
+            match reordering.or(has_shrunk.then_some(Accepted::DecompressedZstd)) {
                 Some(reason) => verdict.accept(reason),
                 None => verdict.fail("Ringwood returns more batches", share.partition),
             }

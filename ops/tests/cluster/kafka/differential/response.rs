@@ -17,7 +17,8 @@ const LENGTH_END: usize = 12;
 pub(super) struct Batch {
     pub(super) base_offset: i64,
     pub(super) last_offset: i64,
-    leader_epoch: i32,
+    /// Only Kafka always starts at epoch 0. Ringwood starts higher after a log with a similar name was deleted.
+    has_leader_epoch: bool,
     attributes: u16,
     /// The first and the highest. A marker has none, because its broker's clock sets them.
     timestamps: Option<[i64; 2]>,
@@ -44,7 +45,7 @@ impl Batch {
         Self {
             base_offset,
             last_offset,
-            leader_epoch,
+            has_leader_epoch: leader_epoch >= 0,
             attributes,
             timestamps: if attributes & CONTROL == 0 { Some(timestamps) } else { None },
             producer,
@@ -78,9 +79,9 @@ impl fmt::Debug for Batch {
         }
         write!(out, ", {:#x})", self.attributes)?;
         if out.alternate() {
-            let Self { leader_epoch, timestamps, sequence, count, records, .. } = self;
+            let Self { has_leader_epoch, timestamps, sequence, count, records, .. } = self;
             let head = records.slice(..records.len().min(32));
-            write!(out, " epoch {leader_epoch}, sequence {sequence}, {count} records")?;
+            write!(out, " has epoch: {has_leader_epoch}, sequence {sequence}, {count} records")?;
             write!(out, " at {timestamps:?}: {head:?}")?;
         }
         Ok(())
