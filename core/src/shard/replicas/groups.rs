@@ -336,6 +336,11 @@ impl Groups {
         if self.list[slot].tuned_in != self.tuning_version {
             self.apply_tuning(slot);
         }
+        self.pass_durable(slot);
+    }
+
+    /// Tells an inactive group's Raft how far the journal is durable. Active groups learn that with each write.
+    pub(crate) fn pass_durable(&mut self, slot: Slot) {
         let entry = &mut self.list[slot];
         if entry.attention == Attention::None {
             entry.group.raft_mut().passed_over(self.durable);

@@ -193,6 +193,8 @@ impl Replication<'_> {
             peers.iter().map(|peer| self.peers.liveness.is_connected(*peer)).collect();
         let version = self.replicas.quiescence.version();
         for slot in self.replicas.groups.take_due_beats(version) {
+            // A beat reports the durable index, so a block whose acknowledgement is lost makes a new one.
+            self.replicas.groups.pass_durable(slot);
             let group = &self.replicas.groups[slot];
             let (mut is_quiescent, mut is_urgent) = (true, false);
             if let Some(beat) = group.raft().beat() {

@@ -38,6 +38,22 @@ fn an_append_wakes_only_its_own_log() {
 }
 
 #[test]
+fn a_heartbeat_names_a_log_whose_acknowledgement_is_lost_before_its_block_is_resent() {
+    let mut bench = bench();
+    bench.run_for(Nanos(10 * TIMEOUT.0));
+    bench.peers.are_silent = true;
+    let request = bench.append(LOG, 0, &record(100, 1));
+    bench.turns(3);
+    bench.peers.are_silent = false;
+    let sent_before = bench.last_sent(LOG);
+    while bench.peers.beat_count == 0 {
+        bench.turn();
+        assert_eq!(bench.last_sent(LOG), sent_before, "only the retransmission has woken the log");
+    }
+    assert_eq!(bench.reply(request).outcome, Outcome::Committed.code());
+}
+
+#[test]
 fn a_new_follower_epoch_wakes_every_log() {
     let mut bench = bench();
     // A new epoch means that some group on the peer has changed its leader or term, but not which.
