@@ -1,6 +1,6 @@
 //! The accepted differences between Ringwood's Fetch and Kafka's. docs/internals/testing.md has the same list.
 //!
-//! Producer ids, producer epochs, the timestamps of markers and the values of session ids are not compared, because
+//! Producer ids, producer and leader epochs, the timestamps of markers and the values of session ids are not compared, because
 //! each broker chooses its own.
 
 /// Each comment gives the condition, and then the reason.
