@@ -1,8 +1,8 @@
 """Compares three Ringwood nodes with three Apache Kafka brokers on this machine.
 
-Kafka runs by default, which syncs no write, and with flush.messages=1. The JVMs are warmed until their
-rate is level. Then the systems take turns at each load, made by `ringwood bench --kafka` and by Kafka's
-own tools. Needs Java 17, and the libraries that .ci/build-kafka-clients fetches.
+Kafka runs by default, which syncs no write, and with flush.messages=1. Each load is made by
+`ringwood bench --kafka` and by Kafka's own tools. It first runs on Kafka until its figures are level, and then
+the systems take turns. Needs Java 17, and the libraries that .ci/build-kafka-clients fetches.
 """
 
 import argparse
@@ -16,19 +16,15 @@ import time
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
-from statistics import geometric_mean
 from typing import Any
 
 import report
 from clusters import Cluster, Failure, Tools, run_alone, start_kafka, start_ringwood
-from loads import CLIENTS, LOADS, ON_REQUEST, Sample
+from loads import CLIENTS, LOADS, ON_REQUEST, Load, Sample, selected
 from runner import Runner
+from warmth import WarmUp
 
 ROOT = Path(__file__).resolve().parents[3]
-# The rate is level when two passes over all loads differ by less than this factor,
-CHANGE_MAX = 1.1
-# and the JIT compilers take at most this share of the servers' CPU time.
-COMPILER_SHARE_MAX = 0.1
 
 
 def positive(text: str) -> float:
@@ -53,8 +49,9 @@ def parse() -> argparse.Namespace:
     add("--port", "the first of 12 ports", 19400, type=int)
     add("--loads", "the loads to run", [it for it in LOADS if it not in ON_REQUEST], nargs="+", choices=LOADS)
     add("--rates", "records per second of the load `delivery`", [1000, 20000], nargs="+", type=int, metavar="N")
+    add("--subscribers", "subscribers of the load `delivery`", [1, 4], nargs="+", type=int, metavar="N")
     add("--clients", "what makes the loads", list(CLIENTS), nargs="+", choices=CLIENTS)
-    add("--warm-up", "no further warm-up pass starts after this time", 900, type=float, metavar="SECONDS")
+    add("--warm-up", "the time after which a load gets no further warm-up pass", 300, type=float, metavar="SECONDS")
     add("--rounds", "how often each system runs each load", 3, type=int, choices=range(1, 100), metavar="N")
     add("--seconds", "the least length of one measurement", 10, type=positive)
     add("--no-flush", "leave out Kafka with flush.messages=1", False, action="store_true")
@@ -68,28 +65,17 @@ def progress(message: str) -> None:
     print(message, file=sys.stderr, flush=True)
 
 
-def warm_up(runner: Runner, system: str, cluster: Cluster, args: argparse.Namespace) -> str:
-    """Repeats the loads until their rate is level, and tells how that went. It also warms the tools' JVM."""
-    started, state = time.monotonic(), "not at all"
-    scores: list[float] = []
-    names = [name for name in args.loads if not LOADS[name].is_long] or ["large"]
-    while time.monotonic() - started < args.warm_up:
-        failure_count = len(runner.failures)
+def warm(runner: Runner, system: str, cluster: Cluster, name: str, load: Load, seconds_max: float) -> WarmUp:
+    """Repeats a load until its figures are level. That also warms the tools' JVM."""
+    warm_up, started = WarmUp(), time.monotonic()
+    while not warm_up.is_level() and time.monotonic() - started < seconds_max:
         cpu, compiler = cluster.cpu_seconds(), cluster.compiler_seconds()
-        samples = [it for name in names for it in runner.run(system, cluster, name, is_warm_up=True)]
-        if len(runner.failures) > failure_count:
-            continue
-        scores.append(geometric_mean(1 / it.value if it.is_latency else it.value for it in samples))
-        share = (cluster.compiler_seconds() - compiler) / (cluster.cpu_seconds() - cpu)
-        is_level = len(scores) >= 3 and max(scores[-2:]) < CHANGE_MAX * min(scores[-2:]) and share <= COMPILER_SHARE_MAX
-        state = (
-            f"{time.monotonic() - started:.0f} s, {'level' if is_level else 'NOT LEVEL'}; relative rates "
-            f"{' '.join(f'{it / scores[0]:.2f}' for it in scores)}; JIT {share:.0%} of the servers' CPU time"
-        )
-        progress(f"warming {system}: {state}")
-        if is_level:
+        samples = runner.run(system, cluster, name, load, is_warm_up=True)
+        if not samples:
             break
-    return f"{system} warmed {state}"
+        warm_up.add(samples, (cluster.compiler_seconds() - compiler) / (cluster.cpu_seconds() - cpu))
+        progress(f"warming {system} for {load.title}, {time.monotonic() - started:.0f} s: {warm_up.describe()}")
+    return warm_up
 
 
 def write_results(args: argparse.Namespace, notes: list[str], samples: list[Sample]) -> str:
@@ -125,19 +111,21 @@ def compare(args: argparse.Namespace, stack: ExitStack) -> None:
 
     home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwood-compare-", dir=args.dir))).resolve()
     tools = Tools(stack, args.jars)
-    runner = Runner(home, args.generator or args.ringwood, tools, args.clients, args.seconds, args.rates)
+    runner = Runner(home, args.generator or args.ringwood, tools, args.clients, args.seconds)
     systems = {"ringwood": start_ringwood(stack, home, args.port, args.ringwood, args.shards, args.serve_flags.split())}
     if not args.baseline:
         kafka = start_kafka(stack, home, args.port + 6, args.jars)
         systems |= dict.fromkeys(["kafka"] if args.no_flush else ["kafka", "kafka-flush"], kafka)
     coldest = "ringwood" if args.baseline else "kafka"
-    notes.append(warm_up(runner, coldest, systems[coldest], args))
 
-    for number in range(args.rounds):
-        for name in args.loads:
+    for name, load in selected(args.loads, args.rates, args.subscribers):
+        warm_up = warm(runner, coldest, systems[coldest], name, load, args.warm_up)
+        notes.append(f"{coldest}, {load.title}: {warm_up.describe() if warm_up.costs else 'not warmed'}")
+        for number in range(args.rounds):
             for system in reversed(systems) if number % 2 else systems:
-                for it in runner.run(system, systems[system], name, is_warm_up=False):
+                for it in runner.run(system, systems[system], name, load, is_warm_up=False):
                     progress(f"round {number + 1}: {it.title}, {it.client}, {system}: {report.number(it.value)}")
+                    it.is_level = warm_up.is_figure_level(it.client, it.title)
                     samples.append(it)
             # An interrupted run keeps its results.
             results = write_results(args, notes + runner.cautions + runner.failures, samples)

@@ -4,6 +4,7 @@ import json
 import random
 import string
 from dataclasses import dataclass
+from itertools import product
 from typing import Literal, NamedTuple
 
 CLIENTS = {"bench": "ringwood bench --kafka", "tools": "Kafka's Java tools"}
@@ -23,8 +24,10 @@ class Load(NamedTuple):
         "produce", "latency", "delivery", "catch-up", "compacted",
         "transactions", "failover", "leader", "quiet",
     ] = "produce"
-    # It takes long to set up and runs no further code, so the warm-up and `flush.messages=1` leave it out.
+    # It takes long to set up, so `flush.messages=1` leaves it out.
     is_long: bool = False
+    # Records per second, if the load has a fixed rate.
+    rate: int = 0
 
 
 SMALL = "--prepared 60 --concurrency 36000"
@@ -51,6 +54,19 @@ LOADS = {
 ON_REQUEST = ["delivery", "leader", "failover"]
 
 
+def selected(names: list[str], rates: list[int], subscriber_counts: list[int]) -> list[tuple[str, Load]]:
+    """The loads with their names. Delivery becomes a load for each rate and number of subscribers."""
+    loads = []
+    for name in names:
+        if name != "delivery":
+            loads.append((name, LOADS[name]))
+            continue
+        for rate, count in product(rates, subscriber_counts):
+            title = f"{rate:,}/s to {count} subscriber{'s' * (count > 1)}"
+            loads.append((name, LOADS[name]._replace(title=title, flags=f"--subscribers {count}", rate=rate)))
+    return loads
+
+
 @dataclass
 class Sample:
     system: str
@@ -63,6 +79,8 @@ class Sample:
     cpu_us_per_record: float | None
     disk_bytes_per_record: float | None
     resident_mib: float | None
+    # Whether the JVMs were warm for this figure.
+    is_level: bool = False
 
 
 def payload_line(name: str, generator: random.Random) -> str:

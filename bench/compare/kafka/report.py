@@ -25,10 +25,13 @@ class Row:
     ratios: dict[str, float]
     # Half the range of the rounds as a share of their median, for the system where it is largest.
     spread: float
+    # Whether the JVMs were warm for all samples of the other systems.
+    is_level: bool
 
 
 def summarise(samples: list[Sample]) -> list[Row]:
     rows = []
+    cold = {(it.client, it.title) for it in samples if it.system != "ringwood" and not it.is_level}
     for metric in METRICS:
         groups: dict[tuple[str, str, bool], dict[str, list[float]]] = {}
         for it in samples:
@@ -39,7 +42,7 @@ def summarise(samples: list[Sample]) -> list[Row]:
             if own := medians.get("ringwood"):
                 ratios = {system: own / it for system, it in medians.items() if system != "ringwood"}
                 spread = max((max(it) - min(it)) / 2 / median(it) for it in values.values())
-                rows.append(Row(metric, *key, medians, ratios, spread))
+                rows.append(Row(metric, *key, medians, ratios, spread, key[:2] not in cold))
     return rows
 
 
@@ -59,7 +62,7 @@ def text(rows: list[Row]) -> str:
         cells = [number(row.medians["ringwood"])]
         for system in ("kafka", "kafka-flush"):
             cells += [number(row.medians.get(system)), number(row.ratios.get(system))]
-        lines.append(line(row.title, [*cells, f"±{row.spread:.0%}"]))
+        lines.append(line(row.title, [*cells, f"±{row.spread:.0%}"]) + ("" if row.is_level else "  Kafka not level"))
     return "\n".join(lines)
 
 
@@ -97,7 +100,8 @@ def svg(rows: list[Row], caption: str) -> str:
             length = bar_width * value / max(row.medians.values())
             bar(x, y + 15 * index, length, system)
             ratio = f" ({row.ratios['kafka']:.2g}× Kafka)" if system == "ringwood" and "kafka" in row.ratios else ""
-            label(x + length + 5, y + 15 * index + 10, number(value) + ratio, "bold" if ratio else "normal")
+            mark = "" if system == "ringwood" or row.is_level else " (not level)"
+            label(x + length + 5, y + 15 * index + 10, number(value) + ratio + mark, "bold" if ratio else "normal")
     label(14, height - 12, caption)
     head = f'viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="11" fill="#1f2328"'
     return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {head}>', *parts, "</svg>\n"])

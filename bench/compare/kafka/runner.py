@@ -7,15 +7,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from itertools import product
 from pathlib import Path
 
 import generators
 from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache, run
 from generators import Topic, milliseconds, results
-from loads import LOADS, Sample, payload_line
+from loads import LOADS, Load, Sample, payload_line
 
-WARM_UP_SECONDS_MAX = 3
 # The records that a catch-up reads for each second of a measurement.
 BACKLOG_COUNT = 400_000
 # The keys of a compacted topic.
@@ -26,7 +24,6 @@ QUIET_WARM_UP_S = 20
 LIVE_RATE = 30_000
 COMPACTION_TIMEOUT_S = 180
 TRANSACTIONAL_PRODUCER_COUNT = 16
-SUBSCRIBER_COUNTS = 1, 4
 # Clients connect during this time.
 DELIVERY_WARM_UP_S = 1
 # `ringwood bench` needs 10,000 records for a p99.
@@ -34,13 +31,10 @@ DELIVERY_COUNT_MIN = 10_500
 
 
 class Runner:
-    def __init__(
-        self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float, delivery_rates: list[int]
-    ) -> None:
+    def __init__(self, home: Path, generator: str, tools: Tools, clients: list[str], seconds: float) -> None:
         self.home, self.generator, self.tools, self.clients = home, generator, tools, clients
-        self.seconds = self.measured_seconds = seconds
+        self.seconds = seconds
         self.topic_count = self.group_count = 0
-        self.delivery_rates = delivery_rates
         self.failures: list[str] = []
         self.cautions: list[str] = []
         # The tools take a number of records, not a time, so each run is sized by the rate of the one before.
@@ -49,11 +43,10 @@ class Runner:
             lines = random.Random(1)
             (home / name).write_text("\n".join(payload_line(name, lines) for _ in range(10_000)))
 
-    def run(self, system: str, cluster: Cluster, name: str, is_warm_up: bool) -> list[Sample]:
+    def run(self, system: str, cluster: Cluster, name: str, load: Load, is_warm_up: bool) -> list[Sample]:
         """Runs a load with every client. A failure is only noted, so that it does not waste the warm-up."""
-        self.system, self.cluster, self.name, self.load = system, cluster, name, LOADS[name]
+        self.system, self.cluster, self.name, self.load = system, cluster, name, load
         self.is_warm_up = is_warm_up
-        self.seconds = min(self.measured_seconds, WARM_UP_SECONDS_MAX) if is_warm_up else self.measured_seconds
         if system == "kafka-flush" and self.load.is_long:
             return []
         kinds = {
@@ -163,11 +156,11 @@ class Runner:
 
     def delivery(self) -> Iterator[Sample]:
         """The servers' CPU time counts per produced record, and is shown in the row of the p50."""
-        times = {}
+        title, rate, times = self.load.title, self.load.rate, {}
 
-        def work(topic: Topic, rate: int, count: int, title: str) -> tuple[int, float]:
-            seconds = self.seconds if self.is_warm_up else max(self.seconds, DELIVERY_COUNT_MIN / rate)
-            report = topic.bench(f"--rate {rate} --subscribers {count}", seconds, DELIVERY_WARM_UP_S)
+        def work(topic: Topic) -> tuple[int, float]:
+            seconds = max(self.seconds, DELIVERY_COUNT_MIN / rate)
+            report = topic.bench(f"--rate {rate} {self.load.flags}", seconds, DELIVERY_WARM_UP_S)
             if report["delivery"][0]["missing"]:
                 raise Failure(report["invalid"])
             if report["invalid"] and not self.is_warm_up:
@@ -176,13 +169,8 @@ class Runner:
             return report["acked"] + rate * DELIVERY_WARM_UP_S, milliseconds(times, "p50")
 
         with self.topic() as topic:
-            for rate, count in product(self.delivery_rates, SUBSCRIBER_COUNTS):
-                title = f"{rate:,}/s to {count} subscriber{'s' * (count > 1)}"
-                sample = self.measure("bench", f"{title}, p50", partial(work, topic, rate, count, title), writes=True)
-                yield sample
-                # A p99 varies too much to show whether the JVMs are warm.
-                if not self.is_warm_up:
-                    yield Sample(self.system, "bench", f"{title}, p99", milliseconds(times, "p99"), True, None, None, None)
+            yield self.measure("bench", f"{title}, p50", partial(work, topic), writes=True)
+            yield Sample(self.system, "bench", f"{title}, p99", milliseconds(times, "p99"), True, None, None, None)
 
     def catch_up(self) -> Iterator[Sample]:
         """Each client gets a topic that nobody has read, so that no cache of the servers has its records."""
