@@ -197,6 +197,13 @@ fn unsafe_changes_are_refused() {
 }
 
 #[test]
+fn a_repeated_replacement_points_to_the_history_before_it_advises_a_new_directory() {
+    let cluster = Cluster::new(3, 2);
+    let refusal = cluster.state().plan(&replace(3, 3), &cluster.health).unwrap_err();
+    assert!(refusal.fix.starts_with("if 'ringwood member history' lists"), "{}", refusal.fix);
+}
+
+#[test]
 fn a_retried_edit_applies_once_and_a_stale_plan_never() {
     let mut cluster = Cluster::new(4, 1);
     let (_, stale) =

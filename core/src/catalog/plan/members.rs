@@ -147,7 +147,7 @@ impl Planner<'_> {
         let old = self.catalog.find_nodes(old_name)?[0];
         let new = *self.catalog.find_nodes(new_name)?.last().expect("there is at least one");
         if old == new {
-            let fix = "stop it, run 'ringwood init --join' on a new directory, and serve that";
+            let fix = "if 'ringwood member history' lists this replacement, nothing is left to do; otherwise stop the node, run 'ringwood init --join' on a new directory, and serve that";
             return Err(Refusal::new(
                 Check::Invalid,
                 format!("no new node has joined as {new_name}"),

@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 (leader != node)
                     .then(|| format!("let {node} catch up, then take over from {leader}")),
             );
-            if !flags.confirm(&plan, Ask::Always, global).await? {
+            if !flags.confirm(&plan, None, Ask::Always, global).await? {
                 return Ok(Exit::Ok);
             }
             client.transfer_leadership(&log, &node).await.map_err(transfer_failure)?;
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             plan.steps = vec![format!(
                 "transfer about {excess} leaderships, and let manually transferred logs move again"
             )];
-            if !flags.confirm(&plan, Ask::Always, global).await? {
+            if !flags.confirm(&plan, None, Ask::Always, global).await? {
                 return Ok(Exit::Ok);
             }
             client.balance_leaders().await.map_err(catalog_failure)?;

@@ -97,14 +97,42 @@ pub(crate) async fn prompt(question: &str) -> String {
     line.await.ok().flatten().unwrap_or_default().trim().to_owned()
 }
 
-fn plan_text(plan: &Plan) -> String {
+/// Whether a change only sets rights or settings, and so leaves every replica where it is.
+fn keeps_placement(change: &Change, plan: &Plan) -> bool {
+    let is_setting = |part: &Change| {
+        matches!(
+            part,
+            Change::AlterLogs(..)
+                | Change::AlterTopic(..)
+                | Change::ArchiveGrace(_)
+                | Change::HealAfter(_)
+                | Change::LimitMoveRate(_)
+                | Change::ReplaceDeadAfter(_)
+                | Change::SetArchive(..)
+                | Change::SetTopicDefaults(_)
+                | Change::ThrottleMoves(_)
+        )
+    };
+    plan.logs_moved == 0 && change.parts().iter().all(|it| it.is_about_access() || is_setting(it))
+}
+
+fn plan_text(plan: &Plan, change: Option<&Change>) -> String {
     let mut text = format!("plan: {}\n", plan.summary);
     text.extend(plan.steps.iter().zip(1..).map(|(step, number)| format!("  {number}. {step}\n")));
     if plan.steps.is_empty() {
         text += "  nothing needs to change\n";
     }
     text += &deleted_text(&plan.log_sizes);
-    text += &format!("  bytes to move: {}\n", show_size(plan.bytes));
+    if !change.is_some_and(|it| keeps_placement(it, plan)) {
+        text += &placement_text(plan);
+    }
+    text.extend(plan.warnings.iter().map(|warning| format!("  warning: {warning}\n")));
+    text
+}
+
+/// The bytes to move, and the failures tolerated.
+fn placement_text(plan: &Plan) -> String {
+    let mut text = format!("  bytes to move: {}\n", show_size(plan.bytes));
     let tolerances = [("", Some(plan.failures_tolerated)), ("rack ", plan.rack_failures_tolerated)];
     for (kind, tolerance) in tolerances {
         if let Some(Tolerance { before, during, after, .. }) = tolerance {
@@ -113,7 +141,6 @@ fn plan_text(plan: &Plan) -> String {
             );
         }
     }
-    text.extend(plan.warnings.iter().map(|warning| format!("  warning: {warning}\n")));
     text
 }
 
@@ -184,12 +211,18 @@ impl Flags {
     }
 
     /// Shows the plan. Returns false after a dry run.
-    async fn confirm(self, plan: &Plan, ask: Ask, global: &Global) -> Result<bool, Failure> {
+    async fn confirm(
+        self,
+        plan: &Plan,
+        change: Option<&Change>,
+        ask: Ask,
+        global: &Global,
+    ) -> Result<bool, Failure> {
         let document = change_json(plan, "planned", None);
         if self.dry_run && global.output == Output::Json {
             return print_change(global, plan, document, "").map(|_| false);
         }
-        self.confirm_text(&document, &plan_text(plan), ask, global).await
+        self.confirm_text(&document, &plan_text(plan, change), ask, global).await
     }
 
     /// As `confirm`, for a plan in both output formats.
@@ -283,7 +316,7 @@ impl Flags {
             Some(refusal) => Err(catalog_failure(CatalogError::Refused(refusal))),
             None => Ok(exit),
         };
-        if !self.confirm(&plan, ask, global).await? {
+        if !self.confirm(&plan, Some(&change), ask, global).await? {
             return end(Exit::Ok);
         }
         let accepted = match self.prompts(ask) {
@@ -353,5 +386,27 @@ fn parse_optional<T>(
     match text.trim().to_lowercase().as_str() {
         "off" | "none" | "never" | "forever" | "unlimited" => Ok(None),
         _ => parse(text).map(Some).map_err(|error| format!("{error}; or 'off'")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plans_that_concern_replicas_state_bytes_and_failures() {
+        let states_placement = |change: Change, logs_moved| {
+            let mut plan = Plan::default();
+            plan.logs_moved = logs_moved;
+            let text = plan_text(&plan, Some(&change));
+            assert_eq!(text.contains("bytes to move"), text.contains("failures tolerated"));
+            text.contains("bytes to move")
+        };
+        let alter = || Change::AlterLogs(vec!["orders".into()], Default::default());
+        assert!(!states_placement(Change::DeleteUser("alice".into()), 0));
+        assert!(!states_placement(Change::HealAfter(None), 0));
+        assert!(!states_placement(alter(), 0));
+        assert!(states_placement(alter(), 1));
+        assert!(states_placement(Change::Drain("node-1".into()), 0));
     }
 }

@@ -25,11 +25,18 @@ const OTHER: &str = "Other";
 /// The text of a help page or usage error.
 pub(crate) fn render(stopped: &mut clap::Error) -> String {
     let root = command();
+    let line = std::env::args_os().skip(1);
+    let line: Vec<String> = line.map(|it| it.to_string_lossy().into()).collect();
+    if stopped.kind() == ErrorKind::UnknownArgument
+        && let Some(ContextValue::String(unknown)) = stopped.get(ContextKind::InvalidArg)
+        && let Some(tip) = suggest::flag_tip(&root, &line, unknown)
+    {
+        stopped.remove(ContextKind::SuggestedArg);
+        stopped.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     if stopped.kind() == ErrorKind::InvalidSubcommand
         && let Some(ContextValue::String(unknown)) = stopped.get(ContextKind::InvalidSubcommand)
     {
-        let line = std::env::args_os().skip(1);
-        let line: Vec<String> = line.map(|it| it.to_string_lossy().into()).collect();
         let meant = suggest::commands(&root, &line, unknown);
         if !meant.is_empty() {
             let meant: Vec<_> = meant.iter().map(|it| format!("'ringwood {it}'")).collect();

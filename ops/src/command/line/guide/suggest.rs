@@ -1,4 +1,4 @@
-//! Finds the command that was meant: a verb under the wrong noun, a plural, or another tool's word.
+//! Finds the command or flag that was meant: a verb under the wrong noun, a plural, or another tool's word.
 //! Clap itself corrects typos.
 
 use clap::Command;
@@ -66,6 +66,32 @@ const VERBS: &[&str] = &[
     "produce append write publish put",
     "consume read tail cat",
 ];
+
+/// Flags of Kafka's scripts, rpk and etcdctl, each with our flag and a remark on the difference.
+const FLAGS: &[(&str, &str, &str)] = &[
+    (
+        "--bootstrap-server --bootstrap-servers --brokers --broker-list",
+        "endpoints",
+        " It takes the nodes' own ports, not those of their Kafka listeners.",
+    ),
+    ("--cacert", "tls-ca", ""),
+    ("--cert", "tls-cert", ""),
+    ("--key", "tls-key", ""),
+    ("--write-out", "output", ""),
+];
+
+/// The tip for another tool's flag, if the command in `line` has a flag for the same job.
+pub(super) fn flag_tip(root: &Command, line: &[String], unknown: &str) -> Option<String> {
+    let (_, meant, remark) = FLAGS.iter().find(|it| it.0.split(' ').any(|flag| flag == unknown))?;
+    let has_flag =
+        |command: &Command| command.get_arguments().any(|it| it.get_long() == Some(meant));
+    let (mut command, mut is_known) = (root, has_flag(root));
+    for word in line {
+        command = command.find_subcommand(word).unwrap_or(command);
+        is_known |= has_flag(command);
+    }
+    is_known.then(|| format!("did you mean '--{meant}'?{remark}"))
+}
 
 /// The commands that `line` may have meant, in which `unknown` is not a subcommand.
 pub(super) fn commands(root: &Command, line: &[String], unknown: &str) -> Vec<String> {
@@ -155,6 +181,17 @@ mod tests {
         let line: Vec<String> = typed.split(' ').map(String::from).collect();
         let unknown = &line[usize::from(root.find_subcommand(&line[0]).is_some())];
         commands(&root, &line, unknown)
+    }
+
+    #[test]
+    fn flags_of_other_tools_lead_to_ours() {
+        let tip = |flag| flag_tip(&line::command(), &["status".to_owned()], flag);
+        for (flags, meant, _) in FLAGS {
+            for flag in flags.split(' ') {
+                assert!(tip(flag).is_some_and(|it| it.contains(&format!("'--{meant}'"))), "{flag}");
+            }
+        }
+        assert_eq!(tip("--frobnicate"), None);
     }
 
     #[test]
