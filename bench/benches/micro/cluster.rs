@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
     writer: FrameWriter,
     payload: Vec<u8>,
     /// Appends go to this many logs.
-    pub(crate) log_count: u64,
+    log_count: u64,
     append_count: u64,
     committed_count: u64,
     /// The stream of replies to the client.
@@ -62,6 +62,8 @@ pub(crate) struct Node {
     /// Received bytes that are not yet processed.
     received: Vec<(ConnectionId, Bytes)>,
     streams: BTreeMap<ConnectionId, Assembler<Bytes>>,
+    /// The journal's files, if the node keeps them for reads.
+    journal: Option<BTreeMap<u32, Vec<u8>>>,
     /// Total time spent in this node's turns.
     pub(crate) spent: Duration,
     /// The allocations in its counted turns.
@@ -100,6 +102,18 @@ fn config(node: usize, log_count: u32) -> Config {
     }
 }
 
+/// A part of a journal file, which grows to hold it.
+fn range_of(
+    journal: &mut BTreeMap<u32, Vec<u8>>,
+    slot: u32,
+    position: u64,
+    size: usize,
+) -> &mut [u8] {
+    let (file, start) = (journal.entry(slot).or_default(), position as usize);
+    file.resize(file.len().max(start + size), 0);
+    &mut file[start..start + size]
+}
+
 /// A profiler can count the work inside this function alone.
 #[inline(never)]
 fn counted_turn(node: &mut Node, now: Nanos) {
@@ -133,6 +147,7 @@ impl Node {
             completions: Vec::new(),
             received: Vec::new(),
             streams: BTreeMap::new(),
+            journal: None,
             spent: Duration::ZERO,
             allocation_count: 0,
         }
@@ -188,6 +203,12 @@ impl Node {
 impl Cluster {
     /// Starts the nodes, and waits until [`LEADER`] leads all logs.
     pub(crate) fn start(log_count: u32) -> Self {
+        Self::start_with_idle(log_count, 0)
+    }
+
+    /// Adds logs that get no appends. Their first blocks outlast the window, and so are read back from the journal.
+    pub(crate) fn start_with_idle(busy_count: u32, idle_count: u32) -> Self {
+        let log_count = busy_count + idle_count;
         let tag = ClusterTag::of(CLUSTER);
         let mut cluster = Self {
             nodes: std::array::from_fn(|node| Node::new(node, log_count)),
@@ -195,11 +216,14 @@ impl Cluster {
             now: Nanos(0),
             writer: FrameWriter::new(tag),
             payload: payload(),
-            log_count: log_count.into(),
+            log_count: busy_count.into(),
             append_count: 0,
             committed_count: 0,
             replies: Assembler::new(TagPolicy::Exact(tag)),
         };
+        for node in &mut cluster.nodes {
+            node.journal = (idle_count > 0).then(BTreeMap::new);
+        }
         cluster.pass(Nanos(1));
         (0..NODE_COUNT).for_each(|node| cluster.connect(node));
         cluster.pass(Nanos::from_millis(10_000));
@@ -295,9 +319,22 @@ impl Cluster {
                     self.committed_count += take_committed_count(&mut self.replies);
                     continue;
                 }
-                // The only reads are those of the scrub, which then waits for ever.
+                Effect::Load { load, source: Source::Journal { slot }, position, size }
+                    if let Some(journal) = &mut node.journal =>
+                {
+                    let bytes = Bytes::copy_from_slice(range_of(journal, slot, position, size));
+                    Input::Loaded { load, bytes }
+                }
+                // The other reads are those of the scrub, which then waits for ever.
                 Effect::Reply { .. } | Effect::Notice(_) | Effect::Load { .. } => continue,
-                Effect::Store(store) => Input::Stored(store.write),
+                Effect::Store(store) => {
+                    if let Some(journal) = &mut node.journal {
+                        let bytes = store.runs.concat();
+                        range_of(journal, store.slot, store.position, bytes.len())
+                            .copy_from_slice(&bytes);
+                    }
+                    Input::Stored(store.write)
+                }
                 Effect::StorePins { .. } => Input::PinsStored,
                 Effect::StorePersist { .. } => Input::PersistStored,
                 Effect::SegmentWrite { write, .. } => Input::SegmentStored(write),

@@ -19,16 +19,19 @@ struct Load {
     /// This many appends arrive together, once per `interval`.
     batch_size: u64,
     interval: Nanos,
+    /// The batches before those that are counted.
+    warm_up_count: u64,
     batch_count: u64,
 }
 
-const LOADS: [Load; 3] = [
+const LOADS: [Load; 4] = [
     Load {
         name: "one in flight",
         log_count: 1,
         idle_count: 0,
         batch_size: 1,
         interval: Nanos::from_micros(500),
+        warm_up_count: 1_500,
         batch_count: 6_000,
     },
     Load {
@@ -37,7 +40,17 @@ const LOADS: [Load; 3] = [
         idle_count: 0,
         batch_size: 250,
         interval: Nanos::from_millis(2),
+        warm_up_count: 24,
         batch_count: 96,
+    },
+    Load {
+        name: "one in flight with a full window",
+        log_count: 1,
+        idle_count: 0,
+        batch_size: 1,
+        interval: Nanos::from_micros(500),
+        warm_up_count: 24_000,
+        batch_count: 6_000,
     },
     Load {
         name: "one in flight beside 9,999 idle logs",
@@ -45,6 +58,8 @@ const LOADS: [Load; 3] = [
         idle_count: 9_999,
         batch_size: 1,
         interval: Nanos::from_micros(500),
+        // A log is idle only once the block of its election has left the journal.
+        warm_up_count: 24_000,
         batch_count: 6_000,
     },
 ];
@@ -82,9 +97,8 @@ pub(crate) fn run_if_asked() -> bool {
 
 /// Returns the node's allocations per append.
 fn apply(load: &Load, node: usize) -> f64 {
-    let mut cluster = Cluster::start(load.log_count + load.idle_count);
-    cluster.log_count = load.log_count.into();
-    for (counted, count) in [(None, load.batch_count / 4), (Some(node), load.batch_count)] {
+    let mut cluster = Cluster::start_with_idle(load.log_count, load.idle_count);
+    for (counted, count) in [(None, load.warm_up_count), (Some(node), load.batch_count)] {
         cluster.counted = counted;
         (0..count).for_each(|_| cluster.append(load.batch_size, load.interval));
     }
