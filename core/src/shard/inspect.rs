@@ -108,6 +108,13 @@ impl Shard {
         self.replicas.journal.pressure().size_free == 0
     }
 
+    /// How often a group's timer and sleep have been planned.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn review_count(&self) -> u64 {
+        self.replicas.groups.review_count
+    }
+
     /// Whether all groups sleep.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {

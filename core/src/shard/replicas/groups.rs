@@ -142,6 +142,8 @@ pub(crate) struct Groups {
     durable: Lsn,
     tuning: Tuning,
     tuning_version: u64,
+    #[cfg(feature = "sim")]
+    pub(crate) review_count: u64,
 }
 
 impl Groups {
@@ -445,6 +447,10 @@ impl Groups {
 
     /// `floor` is the oldest LSN that the group could move to a segment.
     pub(crate) fn put_to_sleep(&mut self, slot: Slot, sleep: Sleep, floor: Option<Lsn>) {
+        #[cfg(feature = "sim")]
+        {
+            self.review_count += 1;
+        }
         if let Some(before) = self.list[slot].sleep.replace(sleep) {
             self.sleeping -= before.sizes;
         }

@@ -4,6 +4,8 @@ use ringwood_core::shard::Shape;
 use ringwood_core::topology::Level;
 
 use crate::support::Bench;
+use crate::support::peer::TIMEOUT;
+use crate::support::wire::record;
 
 #[test]
 fn an_answer_is_due_until_the_append_is_written_and_committed() {
@@ -18,6 +20,44 @@ fn an_answer_is_due_until_the_append_is_written_and_committed() {
     bench.reply(request);
     bench.turns(2);
     assert!(!is_due(&bench));
+}
+
+/// A leader of quiescent logs, each of which has had an append.
+fn settled_leader(log_count: u32) -> Bench {
+    let mut bench = Bench::with_logs(log_count, Shape::STANDARD);
+    bench.join_third();
+    bench.peers.quiescence_epoch = Some(7);
+    for log in 1..=log_count {
+        assert!(bench.commits(log, 0, &record(100, 1)));
+    }
+    bench.run_for(TIMEOUT);
+    bench
+}
+
+fn review_count(bench: &Bench) -> u64 {
+    bench.shard.as_ref().unwrap().review_count()
+}
+
+#[test]
+fn ordinary_appends_cause_no_review_of_their_own_log_or_of_any_other() {
+    let mut bench = settled_leader(50);
+    let before = review_count(&bench);
+    for sequence in 1..=4 {
+        for log in 1..=25 {
+            assert!(bench.commits(log, sequence, &record(100, 1)));
+        }
+    }
+    assert_eq!(review_count(&bench), before);
+}
+
+#[test]
+fn a_log_is_reviewed_and_written_once_it_has_enough_for_a_segment_write() {
+    let mut bench = settled_leader(2);
+    let before = review_count(&bench);
+    let count = 2 * Shape::STANDARD.segment_write_size / 100_000;
+    bench.fill(1, 1..1 + count as u64, 100_000);
+    assert!(review_count(&bench) > before);
+    assert!(bench.has_segment(1, 0) && !bench.has_segment(2, 0));
 }
 
 #[test]
