@@ -43,6 +43,7 @@ async function readsAndSearchesAllPartitions(page) {
   await page.click("#older");
   await shows(page, descending(14, 0));
   await page.click("text=Newest");
+  await shows(page, descending(39, 15));
   await page.keyboard.press("/");
   await page.keyboard.type("onerror");
   await page.keyboard.press("Enter");
@@ -52,6 +53,8 @@ async function readsAndSearchesAllPartitions(page) {
 
 async function savesWhatItShows(page) {
   await page.goto(`${url}#/topics/wide?key=user-37`);
+  // The previous search has the same result, and stays on the page until this one starts.
+  await page.reload();
   await shows(page, [37]);
   await see(page, "#notes", "Searched all");
   const { name, records, notes } = await save(page);

@@ -203,20 +203,23 @@ async fn open_files(version: &str, kinds: &[Files]) {
     let record = |log: usize, offset: u64| {
         format!("{log:07} {offset:07} ").repeat(if log == 0 { 16_000 } else { 250 })
     };
-    let has_file = |folder: &str, suffix: &str| {
-        let mut files = fs::read_dir(dir.join(folder)).into_iter().flatten().flatten();
-        files.any(|it| {
-            it.file_name().to_string_lossy().ends_with(suffix)
-                && it.metadata().is_ok_and(|it| it.len() > 1 << 20)
-        })
+    let file_count = |(folder, suffix): Files| {
+        let files = fs::read_dir(dir.join(folder)).into_iter().flatten().flatten();
+        let is_wanted = |file: &fs::DirEntry| {
+            file.file_name().to_string_lossy().ends_with(suffix)
+                && file.metadata().is_ok_and(|it| it.len() > 1 << 20)
+        };
+        files.filter(is_wanted).count()
     };
     let mut served = nodes.serve_all(old, "--spin never");
     let (client, mut ends) = (connect().await, vec![0; logs.len()]);
     let loads = [vec![0; 16], Vec::from_iter(1..logs.len())];
-    for (targets, &(folder, suffix)) in loads.into_iter().zip(kinds) {
+    for (targets, &kind) in loads.into_iter().zip(kinds) {
+        // The kill can come before a checkpoint refers to the newest shared file, and the next start then deletes it.
+        let wanted_count = if kind == SHARED { 2 } else { 1 };
         let started = Instant::now();
-        while !has_file(folder, suffix) {
-            assert!(started.elapsed() < HANG_TIMEOUT, "no file in {folder}");
+        while file_count(kind) < wanted_count {
+            assert!(started.elapsed() < HANG_TIMEOUT, "too few files of {kind:?}");
             let mut pending = Vec::new();
             for &log in &targets {
                 pending.push(client.enqueue(&logs[log], record(log, ends[log])).await);
@@ -229,7 +232,7 @@ async fn open_files(version: &str, kinds: &[Files]) {
     }
     for (turn, (binary, upgrades)) in successors(old).into_iter().enumerate() {
         served.clear();
-        assert!(kinds.iter().all(|it| has_file(it.0, it.1)));
+        assert!(kinds.iter().all(|it| file_count(*it) > 0), "a file is missing in turn {turn}");
         served = nodes.serve_all(binary, "--spin never");
         if upgrades {
             nodes.run(current(), "cluster upgrade", "");
