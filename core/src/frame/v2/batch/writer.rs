@@ -117,3 +117,58 @@ impl BatchWriter {
         std::mem::take(&mut self.payload)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::header::KIND_AT;
+    use crate::frame::peer::AppendEntries;
+
+    const TAG: ClusterTag = ClusterTag::UNKNOWN;
+
+    fn payload(size: usize) -> [Bytes; 1] {
+        [vec![7; size].into()]
+    }
+
+    fn batch_of(count: usize, payload: &[Bytes]) -> BatchWriter {
+        let (mut batch, mut writer) = (BatchWriter::default(), FrameWriter::new(TAG));
+        for _ in 0..count {
+            batch.push(&mut writer, &AppendEntries::default(), payload);
+        }
+        batch
+    }
+
+    #[test]
+    fn one_message_is_an_ordinary_frame_and_two_are_a_batch() {
+        let kind_of_frame = |count| {
+            let mut head = BytesMut::new();
+            batch_of(count, &[]).finish(TAG, &mut head);
+            head[KIND_AT]
+        };
+        assert_eq!(kind_of_frame(1), AppendEntries::KIND.code());
+        assert_eq!(kind_of_frame(2), KIND);
+    }
+
+    #[test]
+    fn small_payloads_are_joined_and_large_ones_are_not_copied() {
+        let slices = |payload: &[Bytes]| batch_of(10, payload).finish(TAG, &mut BytesMut::new());
+        assert_eq!(slices(&payload(COPY_SIZE_MAX)).len(), 1);
+        let large = payload(COPY_SIZE_MAX + FRAME_ALIGN);
+        let starts = Vec::from_iter(slices(&large).iter().map(|it| it.as_ptr()));
+        assert_eq!(starts, [large[0].as_ptr(); 10]);
+    }
+
+    #[test]
+    fn a_batch_is_full_after_many_messages_or_half_a_mebibyte() {
+        assert!(!batch_of(100, &[]).is_full());
+        assert!(batch_of(1_000, &[]).is_full());
+        assert!(!batch_of(3, &payload(128 << 10)).is_full());
+        assert!(batch_of(4, &payload(128 << 10)).is_full());
+    }
+
+    #[test]
+    fn a_large_payload_joins_no_batch() {
+        assert!(BatchWriter::takes(&payload(FRAME_SIZE_MAX - FRAME_ALIGN)));
+        assert!(!BatchWriter::takes(&payload(FRAME_SIZE_MAX)));
+    }
+}
