@@ -73,7 +73,9 @@ class Stages(Sandbox):
             program.parent.mkdir()
             subprocess.run(["rustc", "--test", "-o", program, "-"], input=SAMPLE, text=True, check=True)
         output = self.check(arguments, code, results, MORE="tests", RUST_TEST_NOCAPTURE="1", RUST_BACKTRACE="0", **env)
-        return sorted(re.findall(r"ran (\w+)\.", output)), output
+        # The summary repeats the lines after a panic, which can be those of another test.
+        before_summary = output.partition("==== tests failed")[0]
+        return sorted(re.findall(r"ran (\w+)\.", before_summary)), output
 
     def test_failed_repeats_only_the_tests_that_have_not_passed(self):
         self.assertEqual(self.check_tests("good tests", 1, "good passed, tests FAILED")[0], ["fla", "flaky", "slow"])
