@@ -305,6 +305,7 @@ fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
             writers.iter_mut().for_each(|it| it.turn(cluster));
             cluster.run(1);
         }
+        log.cluster.control_only = None;
         writers.iter_mut().for_each(|it| it.deliver_late(&mut log.cluster));
         log.cluster.run(500);
         log.move_to(&[seed as usize % 4]);

@@ -35,7 +35,8 @@ pub(super) struct Plain {
 /// A transaction that its producer has committed.
 pub(super) struct Committed {
     pub(super) values: Vec<Value>,
-    /// From its beginning to its marker.
+    /// From the end of the producer's previous transaction to its marker. The offset of `Begin` is no lower bound,
+    /// because that step is repeated if its reply is lost.
     pub(super) offsets: Range<u64>,
 }
 
@@ -66,7 +67,8 @@ pub(super) struct Transactional {
     keeps_epoch: bool,
     /// The refusals since its last commit.
     pub(super) refusal_count: u32,
-    first_offset: u64,
+    /// Where its last transaction ended.
+    ended_at: u64,
 }
 
 impl Plain {
@@ -151,10 +153,10 @@ impl Transactional {
     fn on_step(&mut self, world: &mut World, operation: Operation, offset: u64) {
         self.phase = Phase::Idle;
         match operation {
-            Operation::Begin => self.begin(world, offset),
+            Operation::Begin => return self.begin(world),
             Operation::Commit => {
                 let values = std::mem::take(&mut self.values);
-                world.committed.push(Committed { values, offsets: self.first_offset..offset });
+                world.committed.push(Committed { values, offsets: self.ended_at..offset });
                 world.counts.reused += u32::from(self.keeps_epoch && self.refusal_count > 0);
                 self.refusal_count = 0;
             }
@@ -164,11 +166,11 @@ impl Transactional {
             }
             _ => {}
         }
+        self.ended_at = offset;
     }
 
-    fn begin(&mut self, world: &mut World, offset: u64) {
+    fn begin(&mut self, world: &mut World) {
         self.phase = Phase::Sending;
-        self.first_offset = offset;
         self.has_failed = false;
         // A program may send the unacknowledged records of an aborted transaction again, with the same timestamps.
         if self.unacknowledged.is_empty() || world.cluster.below(2) == 0 {
