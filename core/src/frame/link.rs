@@ -1,4 +1,7 @@
-//! The caller's side of a handshake between nodes: reads the callee's reply, and times out.
+//! The caller's side of a connection between nodes: reads the callee's replies, and times out.
+//!
+//! TCP acknowledges only that the next hop has the bytes, and that hop may be a proxy. The callee therefore repeats
+//! its `Accept` as a *receipt*: once after the handshake, and then within about a second of any bytes that arrive.
 
 use super::assembler::{Assembler, TagPolicy};
 use super::code::RefusedReason;
@@ -12,13 +15,19 @@ use crate::id::{Nanos, NodeId};
 /// the longest election timeout.
 const ACCEPT_TIMEOUT: Nanos = Nanos::from_millis(3_000);
 
+/// The longest wait for a receipt. It allows for a callee that stalls for the longest election timeout.
+const RECEIPT_TIMEOUT: Nanos = Nanos::from_millis(5_000);
+
 /// What has come back on one connection to a peer.
 #[derive(Debug)]
 pub struct LinkReplies {
     peer: NodeId,
     assembler: Assembler<&'static [u8]>,
     accept_by: Option<Nanos>,
-    is_accepted: bool,
+    /// A callee before 0.1.7 sends one, and so no receipts.
+    accept_count: u64,
+    /// The wait since the first send after the last receipt.
+    waited: Option<Nanos>,
 }
 
 impl LinkReplies {
@@ -30,20 +39,37 @@ impl LinkReplies {
             // The refusal may come from another cluster.
             assembler: Assembler::new(TagPolicy::Learn),
             accept_by: expect_sent_at.map(|at| at.after(ACCEPT_TIMEOUT)),
-            is_accepted: false,
+            accept_count: 0,
+            waited: None,
         }
     }
 
-    /// Whether the peer should have accepted the link by now, and has not.
+    /// Whether the peer should have accepted the link or sent a receipt by now, and has not.
     #[must_use]
     pub fn is_overdue(&self, now: Nanos) -> bool {
         self.accept_by.is_some_and(|deadline| deadline <= now)
+            || self.waited.is_some_and(|waited| waited >= RECEIPT_TIMEOUT)
+    }
+
+    /// Call it before bytes leave, so that their receipt cannot come first.
+    #[doc(hidden)]
+    #[inline]
+    pub fn on_send(&mut self) {
+        if self.accept_count > 1 {
+            self.waited.get_or_insert(Nanos(0));
+        }
+    }
+
+    /// The caller has listened for this long. Its own stalls must not count, because a receipt may be unread.
+    #[doc(hidden)]
+    pub fn on_listened(&mut self, span: Nanos) {
+        self.waited = self.waited.map(|waited| waited.after(span));
     }
 
     /// Whether the peer has accepted the link with wire version 2.
     #[must_use]
     pub fn is_accepted(&self) -> bool {
-        self.is_accepted
+        self.accept_count > 0
     }
 
     /// Takes received bytes. Returns once why the link is unusable, with the peer's code if any.
@@ -61,7 +87,8 @@ impl LinkReplies {
                 Ok(Some(Received::V2(v2::Message::Accept(accept))))
                     if accept.node == self.peer.0 || bugs::is_on(Bug::UncheckedAddressee) =>
                 {
-                    (self.accept_by, self.is_accepted) = (None, true)
+                    (self.accept_by, self.waited) = (None, None);
+                    self.accept_count += 1;
                 }
                 Ok(Some(Received::V2(_))) => {
                     break invalid(&"the peer did not confirm its node id");
@@ -94,10 +121,48 @@ mod tests {
     use super::*;
     use crate::id::ClusterId;
 
+    fn accept(node: u64) -> bytes::Bytes {
+        v2::Message::Accept(v2::Accept { node }).frame(ClusterTag::of(ClusterId(1)))
+    }
+
+    fn accepted(accept_count: usize) -> LinkReplies {
+        let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));
+        assert_eq!(replies.push(&accept(2).repeat(accept_count)), None);
+        replies
+    }
+
+    /// Sends, and listens for `millis`, twice.
+    fn is_overdue_after_sends(replies: &mut LinkReplies, millis: u64) -> bool {
+        for _ in 0..2 {
+            replies.on_send();
+            replies.on_listened(Nanos::from_millis(millis));
+        }
+        replies.is_overdue(Nanos(0))
+    }
+
+    #[test]
+    fn the_wait_for_a_receipt_counts_from_the_first_send() {
+        assert!(is_overdue_after_sends(&mut accepted(2), 2_500));
+        let mut replies = accepted(2);
+        for _ in 0..3 {
+            assert!(!is_overdue_after_sends(&mut replies, 2_499));
+            assert_eq!(replies.push(&accept(2)), None);
+        }
+    }
+
+    #[test]
+    fn an_idle_link_an_older_peer_and_a_stalled_caller_are_not_overdue() {
+        let mut idle = accepted(2);
+        idle.on_listened(RECEIPT_TIMEOUT);
+        assert!(!idle.is_overdue(RECEIPT_TIMEOUT));
+        assert!(!is_overdue_after_sends(&mut accepted(1), 60_000));
+        let mut stalled = accepted(2);
+        stalled.on_send();
+        assert!(!stalled.is_overdue(Nanos::from_millis(60_000)));
+    }
+
     #[test]
     fn only_the_expected_node_ends_the_wait() {
-        let accept =
-            |node| v2::Message::Accept(v2::Accept { node }).frame(ClusterTag::of(ClusterId(1)));
         for (reply, is_right) in [(accept(2), true), (accept(3), false), ("SSH-2.0".into(), false)]
         {
             let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));

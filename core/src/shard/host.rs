@@ -48,6 +48,8 @@ pub enum Event<'a> {
     CertificateExpired,
     /// A peer's frame is arriving over a slow link.
     SlowFrame,
+    /// A peer's connection is due a [receipt](crate::frame::link).
+    ReceiptDue(ConnectionId),
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
     /// A new limit for the cache. It starts at `Shape::read_cache_size_min`.
@@ -121,6 +123,7 @@ impl Shard {
             | Event::Slab(_)
             | Event::CannotShare
             | Event::SlowFrame
+            | Event::ReceiptDue(_)
             | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::OutsiderAlarms(_)
@@ -192,6 +195,7 @@ impl Shard {
             Event::LoadSkipped(load) => self.reader().on_load_skipped(load),
             Event::SpansRead(reads, parts) => self.reader().on_joint_round(reads, parts),
             Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
+            Event::ReceiptDue(connection) => self.peers().send_accept(connection),
             Event::ShareDeclined(write) => _ = self.storage().end_round(write, false),
             Event::CannotShare => self.storage.set_sharing(None, 0),
             Event::OffersFileChecks => self.repair().on_file_checks_offered(),

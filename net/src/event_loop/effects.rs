@@ -175,6 +175,7 @@ impl EventLoop {
                 let generation = link.generation;
                 let token = Job::LinkSend { lane, generation }.token();
                 ring.send(token, socket, batch.drain(..));
+                link.replies.on_send();
             }
         });
     }

@@ -126,6 +126,8 @@ impl EventLoop {
             Ok(Some(Greeted::Peer)) => {
                 if let Some(peer) = shard.peer(id) {
                     self.peers.redial_now(now, peer);
+                    // The first receipt tells the peer to expect more.
+                    self.tell(now, Event::ReceiptDue(id));
                 }
             }
             // No operation is in flight on it: a handshake is read with single receives.
@@ -177,7 +179,7 @@ impl EventLoop {
         is_over || self.connections.has_ready()
     }
 
-    /// Closes the connections that have timed out.
+    /// Sends receipts, and closes the connections that have timed out.
     pub(crate) fn sweep(&mut self, now: Nanos) {
         self.end_revoked(now);
         if now < self.sweep_at {
@@ -189,6 +191,10 @@ impl EventLoop {
         let late = now.since(self.sweep_at);
         self.sweep_at = now.after(SWEEP_INTERVAL);
         self.end_expired(now);
+        for id in self.connections.take_receipts_due(now) {
+            self.tell(now, Event::ReceiptDue(id));
+        }
+        self.watch_links(now, SWEEP_INTERVAL);
         if let Some(stall) = timeouts::stall(late) {
             // Data may have arrived during the stall. Allow one more interval to read it.
             self.connections.extend_deadlines(now, stall);

@@ -37,6 +37,14 @@ impl EventLoop {
         }
     }
 
+    /// Counts an interval in which the event loop has run, and suspends the control lanes that work alone.
+    pub(super) fn watch_links(&mut self, now: Nanos, interval: Nanos) {
+        for control in self.peers.on_listened(now, interval) {
+            self.drop_link(now, control, None);
+            self.peers.link(control).suspend();
+        }
+    }
+
     pub(super) fn on_dialled(
         &mut self,
         now: Nanos,
@@ -69,13 +77,15 @@ impl EventLoop {
         link.outbox.push_first(hello);
         self.ring.receive(Job::LinkReceive { lane: id, generation }.token(), &socket);
         // Bulk requests are retried separately, so that lane's state does not affect replication.
-        if LANES[id.lane] != Lane::Bulk {
+        if LANES[id.lane] != Lane::Bulk
+            && !self.peers.link(id.sibling(Lane::Control)).is_suspended()
+        {
             let input = Input::PeerConnected(peer);
             self.shard.step(now, input, &mut self.effects);
         }
     }
 
-    /// Only the reply to the handshake, a refusal or the end of the stream comes back on a link.
+    /// Only the reply to the handshake, receipts, a refusal or the end of the stream comes back on a link.
     pub(super) fn on_link_received(
         &mut self,
         now: Nanos,
@@ -164,7 +174,7 @@ impl EventLoop {
         }
         // Bulk can be idle for hours without noticing a peer's restart, and would lose its next
         // message.
-        let bulk = self.peers.bulk(id);
+        let bulk = id.sibling(Lane::Bulk);
         if self.peers.link(bulk).socket().is_some() {
             self.drop_link(now, bulk, None);
         }

@@ -430,6 +430,13 @@ impl Connections {
         self.list.values().any(|it| it.timeouts.has_slow_frame(now))
     }
 
+    pub(crate) fn take_receipts_due(&mut self, now: Nanos) -> Vec<ConnectionId> {
+        let connections = self.list.iter_mut();
+        connections
+            .filter_map(|(id, it)| it.timeouts.take_receipt_due(now).then_some(*id))
+            .collect()
+    }
+
     /// The connections that timed out. One with unread bytes is read before it is refused.
     pub(crate) fn overdue(&self, now: Nanos) -> Vec<(ConnectionId, Overdue)> {
         let overdue = |(id, connection): (&ConnectionId, &Connection)| {

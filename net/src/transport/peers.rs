@@ -3,6 +3,9 @@
 //! A refused dial, unlike a timeout, shows that the peer's process is down. Frames for a
 //! disconnected link are dropped, and Raft resends them. Bulk frames are kept for the next
 //! connection, because their retries take seconds.
+//!
+//! Heartbeats must not keep a leader that cannot replicate. A control lane that works for seconds without
+//! its data lane is therefore suspended until the data lane works.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,6 +34,9 @@ const BACKOFF_MAX: Nanos = Nanos::from_millis(200);
 /// Connect timeout, above any realistic round trip.
 const DIAL_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 
+/// How long a control lane may work without its data lane. Several attempts to connect fit in this time.
+const ALONE_MAX: Nanos = Nanos::from_millis(4_000);
+
 /// Queue size above which payloads are copied: a few milliseconds on a fast link.
 const ZERO_COPY_SIZE_MAX: usize = 1 << 20;
 
@@ -52,12 +58,22 @@ pub(crate) struct LaneId {
     pub(crate) lane: usize,
 }
 
+impl LaneId {
+    /// Another lane of the same peer.
+    pub(crate) fn sibling(self, lane: Lane) -> Self {
+        let lane = LANES.iter().position(|it| *it == lane);
+        Self { lane: lane.expect("it is a peer lane"), ..self }
+    }
+}
+
 #[derive(Debug)]
 enum State {
     /// Disconnected until the next dial.
     Waiting {
         until: Nanos,
     },
+    /// A control lane that waits for its data lane.
+    Suspended,
     /// Times out at `until`; the kernel would retry for minutes.
     Dialling {
         socket: Socket,
@@ -67,6 +83,7 @@ enum State {
     Up {
         socket: Socket,
         since: Nanos,
+        is_v1: bool,
     },
 }
 
@@ -91,11 +108,13 @@ pub(crate) struct Link {
     /// Incremented on each dial, to recognise stale completions.
     pub(crate) generation: u32,
     pub(crate) dropped_count: u64,
-    replies: LinkReplies,
+    pub(crate) replies: LinkReplies,
     /// The next connection uses wire version 1.
     is_downgraded: bool,
     /// A lane to this peer has timed out, so the next handshake is padded.
     pub(crate) has_timed_out: bool,
+    /// How long this control lane has worked without its data lane.
+    alone: Nanos,
     state: State,
     backoff: Nanos,
 }
@@ -127,6 +146,7 @@ impl Link {
             replies: LinkReplies::new(peer, None),
             is_downgraded: false,
             has_timed_out: false,
+            alone: Nanos(0),
             state: State::Waiting { until: now },
             backoff: BACKOFF_MIN,
         }
@@ -171,7 +191,7 @@ impl Link {
     pub(crate) fn socket(&self) -> Option<&Socket> {
         match &self.state {
             State::Up { socket, .. } => Some(socket),
-            State::Waiting { .. } | State::Dialling { .. } => None,
+            State::Waiting { .. } | State::Suspended | State::Dialling { .. } => None,
         }
     }
 
@@ -179,10 +199,10 @@ impl Link {
         matches!(self.state, State::Dialling { .. })
     }
 
-    /// Whether the dial or the handshake has timed out, or the peer is back at its configured address.
+    /// Whether the dial, the handshake or a receipt has timed out, or the peer is back at its configured address.
     pub(crate) fn is_overdue(&self, now: Nanos) -> bool {
         match self.state {
-            State::Waiting { .. } => false,
+            State::Waiting { .. } | State::Suspended => false,
             // Another gossiped address is no reason to leave: it may lead to a copy of the peer.
             _ if self.is_on_gossiped_address() && self.gossiped.is_none() => true,
             State::Dialling { until, .. } => until <= now,
@@ -197,7 +217,7 @@ impl Link {
     fn due_at(&self) -> Option<Nanos> {
         match self.state {
             State::Waiting { until } | State::Dialling { until, .. } => Some(until),
-            State::Up { .. } => None,
+            State::Up { .. } | State::Suspended => None,
         }
     }
 
@@ -215,9 +235,9 @@ impl Link {
             panic!("connected without dialling")
         };
         let socket = socket.clone();
-        self.state = State::Up { socket, since: now };
-        let is_downgraded = std::mem::take(&mut self.is_downgraded);
-        self.replies = LinkReplies::new(self.peer, (!is_downgraded).then_some(now));
+        let is_v1 = std::mem::take(&mut self.is_downgraded);
+        self.state = State::Up { socket, since: now, is_v1 };
+        self.replies = LinkReplies::new(self.peer, (!is_v1).then_some(now));
     }
 
     /// Takes the peer's reply. Returns once why the link is unusable.
@@ -239,11 +259,11 @@ impl Link {
     /// whether the peer is down. A short-lived one was probably rejected, so the link backs off.
     pub(crate) fn on_lost(&mut self, now: Nanos, error: Option<IoError>) -> (Option<Socket>, Loss) {
         let state = std::mem::replace(&mut self.state, State::Waiting { until: now });
-        if !matches!(state, State::Waiting { .. }) {
+        if matches!(state, State::Dialling { .. } | State::Up { .. }) {
             self.outbox.clear();
         }
         match state {
-            State::Up { socket, since } => {
+            State::Up { socket, since, .. } => {
                 if now.since(since) > BACKOFF_MAX
                     && !self.skips_address
                     && !self.replies.is_overdue(now)
@@ -259,11 +279,36 @@ impl Link {
                 let refused = error == Some(IoError::Refused) && !self.is_on_gossiped_address();
                 (Some(socket), if refused { Loss::Refused } else { Loss::Silent })
             }
-            State::Waiting { until } => {
-                self.state = State::Waiting { until };
+            State::Waiting { .. } | State::Suspended => {
+                self.state = state;
                 (None, Loss::Silent)
             }
         }
+    }
+
+    /// Stops dialling. Call it after `on_lost`.
+    pub(crate) fn suspend(&mut self) {
+        assert!(matches!(self.state, State::Waiting { .. }), "a suspended link has no socket");
+        self.state = State::Suspended;
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        matches!(self.state, State::Suspended)
+    }
+
+    /// Whether the link is connected and, if its wire version has that step, accepted.
+    fn is_working(&self) -> bool {
+        matches!(self.state, State::Up { is_v1, .. } if is_v1 || self.replies.is_accepted())
+    }
+
+    /// Compares a control lane with its data lane after an interval. Returns whether to suspend it.
+    fn follow_data_lane(&mut self, now: Nanos, interval: Nanos, data: &Self) -> bool {
+        if self.is_suspended() && data.is_working() {
+            self.state = State::Waiting { until: now };
+        }
+        let is_alone = self.is_working() && !data.is_working();
+        self.alone = if is_alone { self.alone.after(interval) } else { Nanos(0) };
+        self.alone > ALONE_MAX
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -275,7 +320,7 @@ impl Link {
                 *until = since.after(BACKOFF_MAX).min(*until);
                 self.backoff = BACKOFF_MIN;
             }
-            State::Up { .. } => {}
+            State::Up { .. } | State::Suspended => {}
         }
     }
 
@@ -396,10 +441,17 @@ impl Peers {
         Some(&mut self.links[*self.positions.get(&peer)?][lane])
     }
 
-    /// The bulk lane of the same peer.
-    pub(crate) fn bulk(&self, id: LaneId) -> LaneId {
-        let lane = LANES.iter().position(|lane| *lane == Lane::Bulk);
-        LaneId { lane: lane.expect("bulk is a peer lane"), ..id }
+    /// Counts an interval in which the event loop has run. Returns the control lanes to suspend.
+    pub(crate) fn on_listened(&mut self, now: Nanos, interval: Nanos) -> Vec<LaneId> {
+        let mut alone = Vec::new();
+        for (peer, links) in self.links.iter_mut().enumerate() {
+            links.iter_mut().for_each(|link| link.replies.on_listened(interval));
+            let [control, data, _] = links;
+            if control.follow_data_lane(now, interval, data) {
+                alone.push(LaneId { peer, lane: 0 });
+            }
+        }
+        alone
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = LaneId> + use<> {
@@ -467,6 +519,10 @@ mod tests {
     use std::os::fd::OwnedFd;
     use std::os::unix::net::UnixStream;
 
+    use ringwood_core::frame::header::ClusterTag;
+    use ringwood_core::frame::v2;
+    use ringwood_core::id::ClusterId;
+
     use super::*;
 
     const BEGIN: Nanos = Nanos::from_millis(5_000);
@@ -521,6 +577,51 @@ mod tests {
         assert!(link.is_overdue(BEGIN));
         link.on_lost(BEGIN.after(DIAL_TIMEOUT), None);
         assert_eq!(link.address(), configured);
+    }
+
+    fn connected(is_accepted: bool) -> Link {
+        let mut link = link();
+        dial(&mut link, BEGIN);
+        link.on_connected(BEGIN);
+        if is_accepted {
+            let accept = v2::Message::Accept(v2::Accept { node: link.peer.0 });
+            assert_eq!(link.replies.push(&accept.frame(ClusterTag::of(ClusterId(1)))), None);
+        }
+        link
+    }
+
+    #[test]
+    fn a_control_lane_is_suspended_only_if_it_works_alone_without_a_break() {
+        let mut control = connected(true);
+        for data in [link(), connected(false)] {
+            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &data));
+            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &connected(true)));
+            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &data));
+            assert!(control.follow_data_lane(BEGIN, Nanos(1), &data));
+            assert!(!control.follow_data_lane(BEGIN, Nanos(1), &connected(true)));
+        }
+        // The peer is down or frozen.
+        for mut control in [link(), connected(false)] {
+            assert!(!control.follow_data_lane(BEGIN, Nanos(ALONE_MAX.0 + 1), &link()));
+        }
+    }
+
+    #[test]
+    fn a_suspended_lane_is_dialled_once_the_data_lane_works_with_any_wire_version() {
+        let mut v1 = link();
+        v1.downgrade();
+        dial(&mut v1, BEGIN);
+        v1.on_connected(BEGIN);
+        for data in [connected(true), v1] {
+            let mut control = link();
+            control.suspend();
+            control.redial_now(BEGIN);
+            assert!(control.on_lost(BEGIN, None).0.is_none());
+            control.follow_data_lane(BEGIN, ALONE_MAX, &connected(false));
+            assert_eq!(control.due_at(), None);
+            control.follow_data_lane(BEGIN, ALONE_MAX, &data);
+            assert!(control.is_due(BEGIN));
+        }
     }
 
     #[test]

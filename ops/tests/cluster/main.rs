@@ -34,6 +34,7 @@ mod offline;
 mod overload;
 mod plans;
 mod polled;
+mod proxies;
 mod racks;
 mod raw_clients;
 mod rebuild;

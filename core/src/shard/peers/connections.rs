@@ -120,11 +120,7 @@ impl Peers<'_> {
                 self.peers.handshake.on_accepted(node, expect);
                 self.cx.set_reads_batches(node, self.peers.speaks_v2(node));
                 self.on_cluster_state(connection, state);
-                if version >= v2::VERSION {
-                    let accept = v2::Message::Accept(v2::Accept { node: self.cx.config.me.0 });
-                    let frame = self.cx.encoder.frame_v2(&accept);
-                    self.cx.reply_frame(connection, frame);
-                }
+                self.send_accept(connection);
                 let has_restarted = self.peers.reports.on_hello(node, directory.life);
                 if has_restarted {
                     self.peers.events.push_back(PeerEvent::Restarted(node));
@@ -146,6 +142,17 @@ impl Peers<'_> {
                 unreachable!("a new session is a client or a peer")
             }
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
+        }
+    }
+
+    /// Accepts a peer's connection, or sends a receipt on it. Wire version 1 has neither.
+    pub(crate) fn send_accept(&mut self, connection: ConnectionId) {
+        if let Some(Party::Peer(node, _)) = self.peers.party(connection)
+            && self.peers.speaks_v2(node)
+        {
+            let accept = v2::Message::Accept(v2::Accept { node: self.cx.config.me.0 });
+            let frame = self.cx.encoder.frame_v2(&accept);
+            self.cx.reply_frame(connection, frame);
         }
     }
 

@@ -1,0 +1,126 @@
+//! Proxies between nodes that acknowledge a connection's bytes and never deliver them.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use ringwood_core::frame::Lane;
+use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::message::Message;
+use ringwood_core::frame::v2::Received;
+use ringwood_testing::{Nodes, Served, current, eventually, tempdir, unused_address};
+
+#[derive(Default)]
+struct Faults {
+    /// The lane of each connection so far, and whether the proxy discards its bytes.
+    connections: Vec<(Lane, bool)>,
+    /// New connections of this lane are discarded from their first byte.
+    blocked: Option<Lane>,
+}
+
+/// Three nodes. The first leads the log `a`, and reaches the others through proxies.
+struct Proxied {
+    nodes: Nodes,
+    faults: Arc<Mutex<Faults>>,
+    _served: [Served; 3],
+}
+
+impl Proxied {
+    fn start(home: &std::path::Path) -> Self {
+        let nodes = Nodes::init(current(), home, 3, "--logs a --shards 1");
+        let faults = Arc::default();
+        let [n2, n3] = [1, 2].map(|it| proxy(nodes.addresses[it].clone(), Arc::clone(&faults)));
+        let served = [
+            nodes.serve(current(), 0, &format!("--dial n2={n2},n3={n3}")),
+            nodes.serve(current(), 1, ""),
+            nodes.serve(current(), 2, ""),
+        ];
+        nodes.await_health(current());
+        nodes.run(current(), "leader transfer a n1 --yes", "");
+        nodes.run(current(), "append a", "one\n");
+        Self { nodes, faults, _served: served }
+    }
+
+    fn discard(&self, lane: Lane) {
+        for connection in &mut self.faults.lock().unwrap().connections {
+            connection.1 |= connection.0 == lane;
+        }
+    }
+
+    fn working_count(&self, lane: Lane) -> usize {
+        self.faults.lock().unwrap().connections.iter().filter(|it| **it == (lane, false)).count()
+    }
+}
+
+fn lane_of(start: &[u8]) -> Lane {
+    let mut assembler = Assembler::<&[u8]>::new(TagPolicy::Learn);
+    assembler.push_copy(start);
+    let Ok(Some(Received::V1(frame))) = assembler.next_any() else { panic!("no frame") };
+    let Ok(Message::Hello(hello)) = frame.message() else { panic!("no hello") };
+    Lane::from_code(hello.lane).unwrap()
+}
+
+fn proxy(target: String, faults: Arc<Mutex<Faults>>) -> String {
+    let address = unused_address();
+    let listener = TcpListener::bind(&address).unwrap();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            if let Ok(far) = TcpStream::connect(&target) {
+                let faults = Arc::clone(&faults);
+                thread::spawn(move || forward(near, far, &faults));
+            }
+        }
+    });
+    address
+}
+
+/// Once the proxy discards a connection's bytes, the caller does not learn of the callee's close either.
+fn forward(mut near: TcpStream, mut far: TcpStream, faults: &Mutex<Faults>) {
+    let (mut replies, mut caller) = (far.try_clone().unwrap(), near.try_clone().unwrap());
+    let _ = (near.set_nodelay(true), far.set_nodelay(true));
+    let (mut piece, mut place) = (vec![0; 16 << 10], None);
+    thread::spawn(move || std::io::copy(&mut replies, &mut caller));
+    while let Ok(size @ 1..) = near.read(&mut piece) {
+        let mut faults = faults.lock().unwrap();
+        let place = *place.get_or_insert_with(|| {
+            let lane = lane_of(&piece[..size]);
+            let is_blocked = faults.blocked == Some(lane);
+            faults.connections.push((lane, is_blocked));
+            faults.connections.len() - 1
+        });
+        let is_discarded = faults.connections[place].1;
+        drop(faults);
+        if !is_discarded && far.write_all(&piece[..size]).is_err() {
+            break;
+        }
+    }
+    let _ = (near.shutdown(Shutdown::Both), far.shutdown(Shutdown::Both));
+}
+
+#[test]
+fn a_leader_replaces_connections_that_deliver_nothing() {
+    let home = tempdir();
+    let cluster = Proxied::start(home.path());
+    cluster.discard(Lane::Data);
+    cluster.nodes.run(current(), "append a", "two\n");
+    cluster.discard(Lane::Control);
+    eventually("both control connections are new", || cluster.working_count(Lane::Control) >= 2);
+    cluster.nodes.await_health(current());
+    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\n");
+}
+
+#[test]
+fn a_leader_that_gets_no_data_connection_loses_its_logs() {
+    let home = tempdir();
+    let cluster = Proxied::start(home.path());
+    cluster.faults.lock().unwrap().blocked = Some(Lane::Data);
+    cluster.discard(Lane::Data);
+    cluster.nodes.run(current(), "append a", "two\n");
+
+    cluster.faults.lock().unwrap().blocked = None;
+    cluster.nodes.await_health(current());
+    cluster.nodes.run(current(), "leader transfer a n1 --yes", "");
+    cluster.nodes.run(current(), "append a", "three\n");
+    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\n");
+}
