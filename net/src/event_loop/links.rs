@@ -6,7 +6,7 @@ use ringwood_core::shard::{Event, Input, Outgoing};
 
 use super::{EventLoop, Job};
 use crate::ring::{IoError, Outcome, Socket};
-use crate::transport::peers::{LANES, LaneId, Loss};
+use crate::transport::peers::{DataLane, LANES, LaneId, Loss};
 
 impl EventLoop {
     pub(super) fn dial_due(&mut self, now: Nanos) {
@@ -37,11 +37,15 @@ impl EventLoop {
         }
     }
 
-    /// Counts an interval in which the event loop has run, and suspends the control lanes that work alone.
+    /// Counts an interval in which the event loop has run, and reports the data lanes that have failed or returned.
     pub(super) fn watch_links(&mut self, now: Nanos, interval: Nanos) {
-        for control in self.peers.on_listened(now, interval) {
-            self.drop_link(now, control, None);
-            self.peers.link(control).suspend();
+        for (peer, change) in self.peers.on_listened(interval) {
+            match change {
+                DataLane::Down => self.tell(now, Event::DataLaneDown(peer)),
+                DataLane::Back => {
+                    self.shard.step(now, Input::PeerConnected(peer), &mut self.effects)
+                }
+            }
         }
     }
 
@@ -77,11 +81,16 @@ impl EventLoop {
         link.outbox.push_first(hello);
         self.ring.receive(Job::LinkReceive { lane: id, generation }.token(), &socket);
         // Bulk requests are retried separately, so that lane's state does not affect replication.
-        if LANES[id.lane] != Lane::Bulk
-            && !self.peers.link(id.sibling(Lane::Control)).is_suspended()
-        {
-            let input = Input::PeerConnected(peer);
-            self.shard.step(now, input, &mut self.effects);
+        let lacks_data_lane = self.peers.link(id.sibling(Lane::Control)).lacks_data_lane();
+        match LANES[id.lane] {
+            Lane::Control if lacks_data_lane => {
+                self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
+                self.tell(now, Event::DataLaneDown(peer));
+            }
+            Lane::Control | Lane::Data if !lacks_data_lane => {
+                self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
+            }
+            _ => {}
         }
     }
 

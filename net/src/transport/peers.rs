@@ -3,9 +3,6 @@
 //! A refused dial, unlike a timeout, shows that the peer's process is down. Frames for a
 //! disconnected link are dropped, and Raft resends them. Bulk frames are kept for the next
 //! connection, because their retries take seconds.
-//!
-//! Heartbeats must not keep a leader that cannot replicate. A control lane that works for seconds without
-//! its data lane is therefore suspended until the data lane works.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -72,8 +69,6 @@ enum State {
     Waiting {
         until: Nanos,
     },
-    /// A control lane that waits for its data lane.
-    Suspended,
     /// Times out at `until`; the kernel would retry for minutes.
     Dialling {
         socket: Socket,
@@ -117,6 +112,13 @@ pub(crate) struct Link {
     alone: Nanos,
     state: State,
     backoff: Nanos,
+}
+
+/// News about a data lane that fails while its control lane works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DataLane {
+    Down,
+    Back,
 }
 
 /// What a closed or failed link means to the shard.
@@ -191,7 +193,7 @@ impl Link {
     pub(crate) fn socket(&self) -> Option<&Socket> {
         match &self.state {
             State::Up { socket, .. } => Some(socket),
-            State::Waiting { .. } | State::Suspended | State::Dialling { .. } => None,
+            State::Waiting { .. } | State::Dialling { .. } => None,
         }
     }
 
@@ -202,7 +204,7 @@ impl Link {
     /// Whether the dial, the handshake or a receipt has timed out, or the peer is back at its configured address.
     pub(crate) fn is_overdue(&self, now: Nanos) -> bool {
         match self.state {
-            State::Waiting { .. } | State::Suspended => false,
+            State::Waiting { .. } => false,
             // Another gossiped address is no reason to leave: it may lead to a copy of the peer.
             _ if self.is_on_gossiped_address() && self.gossiped.is_none() => true,
             State::Dialling { until, .. } => until <= now,
@@ -217,7 +219,7 @@ impl Link {
     fn due_at(&self) -> Option<Nanos> {
         match self.state {
             State::Waiting { until } | State::Dialling { until, .. } => Some(until),
-            State::Up { .. } | State::Suspended => None,
+            State::Up { .. } => None,
         }
     }
 
@@ -259,7 +261,7 @@ impl Link {
     /// whether the peer is down. A short-lived one was probably rejected, so the link backs off.
     pub(crate) fn on_lost(&mut self, now: Nanos, error: Option<IoError>) -> (Option<Socket>, Loss) {
         let state = std::mem::replace(&mut self.state, State::Waiting { until: now });
-        if matches!(state, State::Dialling { .. } | State::Up { .. }) {
+        if !matches!(state, State::Waiting { .. }) {
             self.outbox.clear();
         }
         match state {
@@ -279,21 +281,16 @@ impl Link {
                 let refused = error == Some(IoError::Refused) && !self.is_on_gossiped_address();
                 (Some(socket), if refused { Loss::Refused } else { Loss::Silent })
             }
-            State::Waiting { .. } | State::Suspended => {
-                self.state = state;
+            State::Waiting { until } => {
+                self.state = State::Waiting { until };
                 (None, Loss::Silent)
             }
         }
     }
 
-    /// Stops dialling. Call it after `on_lost`.
-    pub(crate) fn suspend(&mut self) {
-        assert!(matches!(self.state, State::Waiting { .. }), "a suspended link has no socket");
-        self.state = State::Suspended;
-    }
-
-    pub(crate) fn is_suspended(&self) -> bool {
-        matches!(self.state, State::Suspended)
+    /// Whether this is a control lane whose data lane counts as down.
+    pub(crate) fn lacks_data_lane(&self) -> bool {
+        self.alone > ALONE_MAX
     }
 
     /// Whether the link is connected and, if its wire version has that step, accepted.
@@ -301,14 +298,18 @@ impl Link {
         matches!(self.state, State::Up { is_v1, .. } if is_v1 || self.replies.is_accepted())
     }
 
-    /// Compares a control lane with its data lane after an interval. Returns whether to suspend it.
-    fn follow_data_lane(&mut self, now: Nanos, interval: Nanos, data: &Self) -> bool {
-        if self.is_suspended() && data.is_working() {
-            self.state = State::Waiting { until: now };
+    /// Compares a control lane with its data lane after an interval.
+    fn follow_data_lane(&mut self, interval: Nanos, data: &Self) -> Option<DataLane> {
+        let was_down = self.lacks_data_lane();
+        if data.is_working() {
+            self.alone = Nanos(0);
+            // Otherwise the control lane's next connection tells the shard.
+            return (was_down && self.socket().is_some()).then_some(DataLane::Back);
         }
-        let is_alone = self.is_working() && !data.is_working();
-        self.alone = if is_alone { self.alone.after(interval) } else { Nanos(0) };
-        self.alone > ALONE_MAX
+        if !was_down {
+            self.alone = if self.is_working() { self.alone.after(interval) } else { Nanos(0) };
+        }
+        (!was_down && self.lacks_data_lane()).then_some(DataLane::Down)
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -320,7 +321,7 @@ impl Link {
                 *until = since.after(BACKOFF_MAX).min(*until);
                 self.backoff = BACKOFF_MIN;
             }
-            State::Up { .. } | State::Suspended => {}
+            State::Up { .. } => {}
         }
     }
 
@@ -441,17 +442,15 @@ impl Peers {
         Some(&mut self.links[*self.positions.get(&peer)?][lane])
     }
 
-    /// Counts an interval in which the event loop has run. Returns the control lanes to suspend.
-    pub(crate) fn on_listened(&mut self, now: Nanos, interval: Nanos) -> Vec<LaneId> {
-        let mut alone = Vec::new();
-        for (peer, links) in self.links.iter_mut().enumerate() {
+    /// Counts an interval in which the event loop has run.
+    pub(crate) fn on_listened(&mut self, interval: Nanos) -> Vec<(NodeId, DataLane)> {
+        let mut changes = Vec::new();
+        for links in &mut self.links {
             links.iter_mut().for_each(|link| link.replies.on_listened(interval));
             let [control, data, _] = links;
-            if control.follow_data_lane(now, interval, data) {
-                alone.push(LaneId { peer, lane: 0 });
-            }
+            changes.extend(control.follow_data_lane(interval, data).map(|it| (data.peer, it)));
         }
-        alone
+        changes
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = LaneId> + use<> {
@@ -591,37 +590,35 @@ mod tests {
     }
 
     #[test]
-    fn a_control_lane_is_suspended_only_if_it_works_alone_without_a_break() {
-        let mut control = connected(true);
-        for data in [link(), connected(false)] {
-            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &data));
-            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &connected(true)));
-            assert!(!control.follow_data_lane(BEGIN, ALONE_MAX, &data));
-            assert!(control.follow_data_lane(BEGIN, Nanos(1), &data));
-            assert!(!control.follow_data_lane(BEGIN, Nanos(1), &connected(true)));
-        }
-        // The peer is down or frozen.
-        for mut control in [link(), connected(false)] {
-            assert!(!control.follow_data_lane(BEGIN, Nanos(ALONE_MAX.0 + 1), &link()));
-        }
-    }
-
-    #[test]
-    fn a_suspended_lane_is_dialled_once_the_data_lane_works_with_any_wire_version() {
+    fn a_data_lane_is_down_once_the_control_lane_has_worked_alone_without_a_break() {
         let mut v1 = link();
         v1.downgrade();
         dial(&mut v1, BEGIN);
         v1.on_connected(BEGIN);
-        for data in [connected(true), v1] {
-            let mut control = link();
-            control.suspend();
-            control.redial_now(BEGIN);
-            assert!(control.on_lost(BEGIN, None).0.is_none());
-            control.follow_data_lane(BEGIN, ALONE_MAX, &connected(false));
-            assert_eq!(control.due_at(), None);
-            control.follow_data_lane(BEGIN, ALONE_MAX, &data);
-            assert!(control.is_due(BEGIN));
+        let mut control = connected(true);
+        for (failing, working) in [(link(), connected(true)), (connected(false), v1)] {
+            assert_eq!(control.follow_data_lane(ALONE_MAX, &failing), None);
+            assert_eq!(control.follow_data_lane(ALONE_MAX, &working), None);
+            assert_eq!(control.follow_data_lane(ALONE_MAX, &failing), None);
+            assert_eq!(control.follow_data_lane(Nanos(1), &failing), Some(DataLane::Down));
+            assert_eq!(control.follow_data_lane(Nanos(1), &failing), None);
+            assert_eq!(control.follow_data_lane(Nanos(1), &working), Some(DataLane::Back));
         }
+        // The peer is down or frozen.
+        for mut control in [link(), connected(false)] {
+            assert_eq!(control.follow_data_lane(Nanos(ALONE_MAX.0 + 1), &link()), None);
+        }
+    }
+
+    #[test]
+    fn a_data_lane_stays_down_while_the_control_lane_reconnects() {
+        let mut control = connected(true);
+        control.follow_data_lane(Nanos(ALONE_MAX.0 + 1), &link());
+        control.on_lost(BEGIN, None);
+        control.follow_data_lane(Nanos(1), &link());
+        assert!(control.lacks_data_lane());
+        assert_eq!(control.follow_data_lane(Nanos(1), &connected(true)), None);
+        assert!(!control.lacks_data_lane());
     }
 
     #[test]

@@ -15,6 +15,8 @@ use ringwood_testing::{Nodes, Served, current, eventually, tempdir, unused_addre
 struct Faults {
     /// The lane of each connection so far, and whether the proxy discards its bytes.
     connections: Vec<(Lane, bool)>,
+    /// The callers' sockets on data lanes.
+    data_sockets: Vec<TcpStream>,
     /// New connections of this lane are discarded from their first byte.
     blocked: Option<Lane>,
 }
@@ -23,7 +25,7 @@ struct Faults {
 struct Proxied {
     nodes: Nodes,
     faults: Arc<Mutex<Faults>>,
-    _served: [Served; 3],
+    served: Vec<Served>,
 }
 
 impl Proxied {
@@ -31,7 +33,7 @@ impl Proxied {
         let nodes = Nodes::init(current(), home, 3, "--logs a --shards 1");
         let faults = Arc::default();
         let [n2, n3] = [1, 2].map(|it| proxy(nodes.addresses[it].clone(), Arc::clone(&faults)));
-        let served = [
+        let served = vec![
             nodes.serve(current(), 0, &format!("--dial n2={n2},n3={n3}")),
             nodes.serve(current(), 1, ""),
             nodes.serve(current(), 2, ""),
@@ -39,7 +41,7 @@ impl Proxied {
         nodes.await_health(current());
         nodes.run(current(), "leader transfer a n1 --yes", "");
         nodes.run(current(), "append a", "one\n");
-        Self { nodes, faults, _served: served }
+        Self { nodes, faults, served }
     }
 
     fn discard(&self, lane: Lane) {
@@ -48,8 +50,14 @@ impl Proxied {
         }
     }
 
-    fn working_count(&self, lane: Lane) -> usize {
-        self.faults.lock().unwrap().connections.iter().filter(|it| **it == (lane, false)).count()
+    fn count(&self, lane: Lane, is_discarded: bool) -> usize {
+        self.faults
+            .lock()
+            .unwrap()
+            .connections
+            .iter()
+            .filter(|it| **it == (lane, is_discarded))
+            .count()
     }
 }
 
@@ -87,6 +95,7 @@ fn forward(mut near: TcpStream, mut far: TcpStream, faults: &Mutex<Faults>) {
             let lane = lane_of(&piece[..size]);
             let is_blocked = faults.blocked == Some(lane);
             faults.connections.push((lane, is_blocked));
+            faults.data_sockets.extend(near.try_clone().ok().filter(|_| lane == Lane::Data));
             faults.connections.len() - 1
         });
         let is_discarded = faults.connections[place].1;
@@ -105,7 +114,7 @@ fn a_leader_replaces_connections_that_deliver_nothing() {
     cluster.discard(Lane::Data);
     cluster.nodes.run(current(), "append a", "two\n");
     cluster.discard(Lane::Control);
-    eventually("both control connections are new", || cluster.working_count(Lane::Control) >= 2);
+    eventually("both control connections are new", || cluster.count(Lane::Control, false) >= 2);
     cluster.nodes.await_health(current());
     assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\n");
 }
@@ -123,4 +132,20 @@ fn a_leader_that_gets_no_data_connection_loses_its_logs() {
     cluster.nodes.run(current(), "leader transfer a n1 --yes", "");
     cluster.nodes.run(current(), "append a", "three\n");
     assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\n");
+}
+
+#[test]
+fn a_follower_without_a_data_connection_still_counts_for_its_leader() {
+    let home = tempdir();
+    let mut cluster = Proxied::start(home.path());
+    cluster.nodes.run(current(), "leader transfer a n2 --yes", "");
+    cluster.served.pop().unwrap().end();
+    cluster.faults.lock().unwrap().blocked = Some(Lane::Data);
+    for socket in &cluster.faults.lock().unwrap().data_sockets {
+        let _ = socket.shutdown(Shutdown::Both);
+    }
+    // The callee gives up on each attempt after 2 s.
+    eventually("the data lane has failed for 6 s", || cluster.count(Lane::Data, true) >= 4);
+    cluster.nodes.run(current(), "append a", "two\n");
+    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\n");
 }

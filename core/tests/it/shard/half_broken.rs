@@ -150,3 +150,42 @@ fn the_node_between_the_ends_of_a_broken_link_leads_until_that_is_repaired() {
     cluster.cut.clear();
     cluster.until("balance", |it| leaders(it) != [1; 3]);
 }
+
+#[test]
+fn a_node_leads_only_over_working_data_lanes_and_still_follows() {
+    // Nodes count from the first leader. Each case has the failed lanes, a dead node, and the possible leaders.
+    let cases = [
+        (&[(0, 1), (0, 2)][..], None, &[1, 2][..]),
+        (&[(0, 1)], Some(2), &[1]),
+        (&[(0, 1), (1, 2), (2, 0)], None, &[0, 1, 2]),
+        (&[(0, 1), (0, 2), (1, 2)], None, &[1, 2]),
+    ];
+    for (lanes, dead, leaders) in cases {
+        let mut cluster = Cluster::new(3);
+        cluster.create(&[0, 1, 2]);
+        cluster.fill(LOG, 0..1);
+        cluster.run(1_000);
+        let first = cluster.leader(LOG);
+        let node = |number: usize| (first + number) % 3;
+        cluster.without_data.extend(lanes.iter().map(|it| (node(it.0), node(it.1))));
+        dead.into_iter().for_each(|it| cluster.crash(node(it)));
+        for (from, to) in cluster.without_data.clone() {
+            cluster.nodes[from].tell(Event::DataLaneDown(id(to)));
+        }
+        cluster.run(10_000);
+        let leader = cluster.leader(LOG);
+        assert!(leaders.iter().any(|it| node(*it) == leader), "{lanes:?}");
+        let term = cluster.replica(leader, LOG).unwrap().term;
+        cluster.run(30_000);
+        cluster.fill(LOG, 1..30);
+        assert_eq!(cluster.replica(leader, LOG).unwrap().term, term, "{lanes:?}");
+
+        for (from, to) in std::mem::take(&mut cluster.without_data) {
+            cluster.nodes[from].step(Input::PeerConnected(id(to)));
+        }
+        cluster.run(10_000);
+        if dead.is_none() {
+            assert_eq!(cluster.nodes[first].observe().obstacles, [], "{lanes:?}");
+        }
+    }
+}
