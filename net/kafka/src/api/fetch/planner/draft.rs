@@ -15,7 +15,7 @@ use std::time::Duration;
 use ringwood_core::bugs::{self, Bug};
 use tokio::time::Instant;
 
-use super::{Action, History, Reach, Read, Unresolved};
+use super::{Action, History, Reach, Read, Unresolved, with_ends_of};
 use crate::api::fetch::READ_SIZE_MAX;
 use crate::api::fetch::pieces::{Keep, Pieces};
 use crate::api::fetch::session::{Partition, Resolution, Session};
@@ -58,7 +58,7 @@ pub(super) struct Entry {
     pub(super) divergence: Option<(i32, u64)>,
     /// The partition's offsets were current at some time during this response.
     pub(super) has_offsets: bool,
-    /// The partition's offsets when it last added records. A later failure makes the partition forget them.
+    /// Offsets that cover its records. The partition forgets its own after a failure, and a new leader's may be older.
     offsets: Option<Offsets>,
     /// The consumer's offset is known to lie within the partition's.
     pub(super) is_checked: bool,
@@ -93,7 +93,8 @@ impl Entry {
 
     /// The offsets to report; `None` if this response has not learnt any.
     pub(super) fn last_offsets(&self, partition: &Partition) -> Option<Offsets> {
-        partition.offsets.filter(|_| self.has_offsets).or(self.offsets)
+        let current = partition.offsets.filter(|_| self.has_offsets);
+        current.map(|it| with_ends_of(it, self.offsets)).or(self.offsets)
     }
 
     /// The size of the large append that follows the partition's pages.
@@ -570,7 +571,9 @@ impl Draft {
             }
         }
         if size > 0 {
-            entry.offsets = partition.offsets;
+            let covering = with_ends_of(page.offsets, entry.offsets);
+            entry.offsets =
+                Some(with_ends_of(partition.offsets.unwrap_or(covering), Some(covering)));
             self.held_since.get_or_insert(now);
         }
         self.size += size;

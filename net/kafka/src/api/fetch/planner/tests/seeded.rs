@@ -268,7 +268,8 @@ fn every_response_matches_the_logs() {
     let count = std::env::var("KAFKA_FETCH_SEEDS").map_or(60, |it| it.parse().unwrap());
     let first: u64 = std::env::var("RINGWOOD_SEED").map_or(0, |it| it.parse().unwrap());
     let mut runs = Vec::new();
-    for seed in first..first + count {
+    // In the further seed, a partition's known end goes back behind records that the response holds.
+    for seed in (first..first + count).chain([1_139]) {
         println!("seed {seed}");
         runs.push(play(seed));
     }
