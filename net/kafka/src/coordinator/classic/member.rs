@@ -1,11 +1,14 @@
 //! A member of a group, and its requests that wait for the other members.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::coordinator::offsets::Partition;
 use crate::wire::Code;
+use crate::wire::consumer::decode_assignment;
 use crate::wire::group::Protocol;
 
 /// The memory of a member and of each of its protocols, without their strings and bytes.
@@ -140,6 +143,13 @@ impl Profile {
 }
 
 impl Member {
+    /// The partitions of its assignment, if that has the consumers' format.
+    pub(super) fn partitions(&self) -> BTreeSet<Partition> {
+        let (topics, _) = decode_assignment(&self.assignment).unwrap_or_default();
+        let topics = topics.iter();
+        topics.flat_map(|(name, all)| all.iter().map(|it| Partition::new(name, *it))).collect()
+    }
+
     pub(crate) fn new(profile: Profile) -> Self {
         Self {
             profile,

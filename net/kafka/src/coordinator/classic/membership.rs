@@ -2,6 +2,7 @@
 //! members join, their leader computes the assignments, and each member collects its own.
 //! A group with the `consumer` protocol passes these requests on.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -204,9 +205,31 @@ impl Membership {
         if let Some(group) = &self.consumers {
             return group.check_commit(caller, partitions);
         }
-        match caller.generation < 0 && self.state == State::Empty {
-            true => Ok(()),
-            false => self.hear(caller, State::CompletingRebalance, now),
+        if caller.generation < 0 && self.state == State::Empty {
+            return Ok(());
+        }
+        self.hear(caller, State::CompletingRebalance, now)?;
+        self.check_ownership(caller, partitions)
+    }
+
+    /// After a downgrade, the members' generations differ. A member may have released a partition in its generation,
+    /// and another may have received that partition since.
+    fn check_ownership<'a>(
+        &self,
+        caller: &Caller,
+        mut partitions: impl Iterator<Item = &'a Partition>,
+    ) -> Result<(), Code> {
+        let member = &self.members[&caller.member];
+        if member.generation.is_none() {
+            return Ok(());
+        }
+        let own = member.partitions();
+        let assigned = LazyCell::new(|| {
+            BTreeSet::from_iter(self.members.values().flat_map(|it| it.partitions()))
+        });
+        match partitions.any(|it| !own.contains(it) && assigned.contains(it)) {
+            true => Err(Code::IllegalGeneration),
+            false => Ok(()),
         }
     }
 
@@ -227,7 +250,8 @@ impl Membership {
             };
         }
         self.identify(&caller.member, caller.instance.as_deref())?;
-        self.check_generation(caller)
+        self.check_generation(caller)?;
+        self.check_ownership(caller, partitions)
     }
 
     pub(crate) fn join(

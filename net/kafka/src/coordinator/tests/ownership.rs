@@ -455,7 +455,8 @@ fn no_partition_has_two_readers_under_faults() {
     let count = std::env::var("KAFKA_GROUP_SEEDS").map_or(40, |it| it.parse().unwrap());
     let first: u64 = std::env::var("RINGWOOD_SEED").map_or(0, |it| it.parse().unwrap());
     let mut migrations = [0, 0];
-    for seed in first..first + count {
+    // In the further seed, a member releases a partition before an upgrade, and commits it after a downgrade.
+    for seed in (first..first + count).chain([17_331]) {
         println!("seed {seed}");
         let (mut rng, counts) = (Rng::with_seed(seed), [5, 2, 0]);
         let mut world = World {
