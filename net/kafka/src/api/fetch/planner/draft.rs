@@ -15,7 +15,7 @@ use std::time::Duration;
 use ringwood_core::bugs::{self, Bug};
 use tokio::time::Instant;
 
-use super::{Action, History, Reach, Read, Unresolved, with_ends_of};
+use super::{Action, History, Reach, Read, Unresolved, latest};
 use crate::api::fetch::READ_SIZE_MAX;
 use crate::api::fetch::pieces::{Keep, Pieces};
 use crate::api::fetch::session::{Partition, Resolution, Session};
@@ -94,7 +94,7 @@ impl Entry {
     /// The offsets to report; `None` if this response has not learnt any.
     pub(super) fn last_offsets(&self, partition: &Partition) -> Option<Offsets> {
         let current = partition.offsets.filter(|_| self.has_offsets);
-        current.map(|it| with_ends_of(it, self.offsets)).or(self.offsets)
+        current.map(|it| latest(it, self.offsets)).or(self.offsets)
     }
 
     /// The size of the large append that follows the partition's pages.
@@ -571,9 +571,8 @@ impl Draft {
             }
         }
         if size > 0 {
-            let covering = with_ends_of(page.offsets, entry.offsets);
-            entry.offsets =
-                Some(with_ends_of(partition.offsets.unwrap_or(covering), Some(covering)));
+            let covering = latest(page.offsets, entry.offsets);
+            entry.offsets = Some(latest(partition.offsets.unwrap_or(covering), Some(covering)));
             self.held_since.get_or_insert(now);
         }
         self.size += size;

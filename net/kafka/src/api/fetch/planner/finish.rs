@@ -66,7 +66,8 @@ impl Planner {
                 response.leaders.push(*node);
             }
             let is_plain = data.bounds.is_some() && data.replica.is_none();
-            let reported = partition.offsets.filter(|_| is_plain);
+            let offsets = entry.as_ref().map_or(partition.offsets, |it| it.last_offsets(partition));
+            let reported = offsets.filter(|_| is_plain);
             let has_news = data.size > 0 || !is_plain || partition.reported != reported;
             partition.reported = reported;
             if is_full || has_news {

@@ -216,11 +216,8 @@ impl Planner {
             }
             Event::Watched(number, watch, offsets) => {
                 self.answered();
-                let partition = &mut self.session[number];
-                partition.watch = Some(watch);
-                // The tail may be older than the partition's latest read.
-                let first = offsets.first.max(partition.offsets.and_then(|known| known.first));
-                self.on_offsets(number, Offsets { first, ..offsets }, None);
+                self.session[number].watch = Some(watch);
+                self.on_offsets(number, offsets, None);
             }
             Event::Admitted(admission) => self.answered().on_admitted(admission),
             Event::Read(read, outcome) => self.on_read(now, &read, outcome),
@@ -275,7 +272,7 @@ impl Planner {
         let partition = &mut self.session[number];
         assert!(partition.watch.is_some(), "only a watch brings news");
         let before = partition.offsets;
-        partition.offsets = Some(with_ends_of(offsets, before));
+        partition.offsets = Some(latest(offsets, before));
         if partition.offsets == before && page.is_none() {
             return;
         }
@@ -343,11 +340,11 @@ impl Planner {
     }
 }
 
-/// A log's ends do not go back while it is watched, but its news and its reads can pass each other.
-fn with_ends_of(offsets: Offsets, known: Option<Offsets>) -> Offsets {
+/// A log's offsets do not go back while it is watched, but its news and its reads can pass each other.
+fn latest(offsets: Offsets, known: Option<Offsets>) -> Offsets {
     let Some(known) = known else { return offsets };
     Offsets {
-        first: offsets.first.or(known.first),
+        first: offsets.first.max(known.first),
         stable_end: offsets.stable_end.max(known.stable_end),
         end: offsets.end.max(known.end),
     }
@@ -355,11 +352,6 @@ fn with_ends_of(offsets: Offsets, known: Option<Offsets>) -> Offsets {
 
 /// Takes the offsets that a read has returned.
 fn learn(partition: &mut Partition, offsets: Offsets) {
-    partition.offsets = match partition.offsets {
-        Some(known) if partition.watch.is_some() => {
-            let first = known.first.max(offsets.first);
-            Some(with_ends_of(Offsets { first, ..offsets }, Some(known)))
-        }
-        _ => Some(offsets),
-    };
+    let known = partition.offsets.filter(|_| partition.watch.is_some());
+    partition.offsets = Some(latest(offsets, known));
 }

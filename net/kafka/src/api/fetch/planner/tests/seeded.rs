@@ -137,7 +137,11 @@ impl Client {
                     && states.iter().any(|it| it.stable_end == told.stable_end)
                     && states.iter().any(|it| told.start.is_none() || it.first == told.start)
             };
-            assert!(is_listed || self.bounds.get(index).is_some_and(is_true), "news is left out");
+            let told = self.bounds.get(index);
+            assert!(
+                is_listed || told.is_some_and(is_true),
+                "news is left out: {told:?} is none of {states:?}"
+            );
         }
     }
 
@@ -268,8 +272,8 @@ fn every_response_matches_the_logs() {
     let count = std::env::var("KAFKA_FETCH_SEEDS").map_or(60, |it| it.parse().unwrap());
     let first: u64 = std::env::var("RINGWOOD_SEED").map_or(0, |it| it.parse().unwrap());
     let mut runs = Vec::new();
-    // In the further seed, a partition's known end goes back behind records that the response holds.
-    for seed in (first..first + count).chain([1_139]) {
+    // In the further seeds, older offsets of a partition arrive after newer ones.
+    for seed in (first..first + count).chain([1_139, 1_927]) {
         println!("seed {seed}");
         runs.push(play(seed));
     }
