@@ -13,6 +13,7 @@ use ringwood_core::frame::greeting::{Hello, Refused, Welcome};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::sum::crc32c;
+use ringwood_core::frame::v2;
 use ringwood_core::frame::writer::{FrameWriter, PayloadClaim, padding};
 use ringwood_core::id::ClusterId;
 use ringwood_core::log::block::{blocks, write_record};
@@ -122,13 +123,6 @@ impl Wire {
         self.socket.set_read_timeout(Some(timeout)).unwrap();
     }
 
-    /// Whether the node neither sends anything nor closes the connection for `duration`.
-    pub fn is_silent_for(&mut self, duration: Duration) -> bool {
-        self.set_timeout(duration);
-        let silent = read(&mut self.socket, &mut [0; 1]);
-        silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
-    }
-
     /// Reads a frame that `receive` does not decode.
     pub fn expect_bytes(&mut self, expected: &[u8]) {
         let mut found = vec![0; expected.len()];
@@ -174,7 +168,13 @@ impl Wire {
 
     pub fn receive(&mut self) -> Answer {
         loop {
-            if let Some(frame) = self.assembler.next().unwrap() {
+            while let Some(received) = self.assembler.next_any().unwrap() {
+                let frame = match received {
+                    v2::Received::V1(frame) => frame,
+                    // A peer's connection can get a receipt at any time.
+                    v2::Received::V2(v2::Message::Accept(_)) => continue,
+                    v2::Received::V2(other) => panic!("unexpected message: {other:?}"),
+                };
                 return match frame.message().expect("a node's frames are well-formed") {
                     Message::Welcome(body) => Answer::Welcome(Body::owned(body).unwrap()),
                     Message::AppendReply(body) => Answer::Append(Body::owned(body).unwrap()),
