@@ -123,6 +123,13 @@ impl Wire {
         self.socket.set_read_timeout(Some(timeout)).unwrap();
     }
 
+    /// Whether the node neither sends anything nor closes the connection for `duration`.
+    pub fn is_silent_for(&mut self, duration: Duration) -> bool {
+        self.set_timeout(duration);
+        let silent = read(&mut self.socket, &mut [0; 1]);
+        silent.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    }
+
     /// Reads a frame that `receive` does not decode.
     pub fn expect_bytes(&mut self, expected: &[u8]) {
         let mut found = vec![0; expected.len()];
