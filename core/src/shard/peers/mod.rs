@@ -289,7 +289,7 @@ impl Peers<'_> {
         }
         alarms.extend(self.peers.failed_data_lanes(self.cx).map(|peer| {
             let peer = topology.name_of(peer);
-            format!("the connection for records to {peer} fails although that for heartbeats works; check any proxy between the nodes")
+            format!("this node can send heartbeats to {peer}, but no records; check any proxy between them")
         }));
         let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));
         alarms.extend(self.peers.identities.refused(now).map(|(peer, why)| refuses(peer, why)));
