@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::limits::JOURNAL_FILE_SIZE;
+use ringwood_core::pack::format::DATA_AT;
 use ringwood_net::client::Client;
 use ringwood_testing::file_system::{FileSystem, file_systems_of_size};
 use ringwood_testing::wire::{Answer, Wire};
@@ -222,7 +223,8 @@ impl Campaign {
             let dir = self.stop(2);
             document(&["verify"], &dir, 0);
             let files = self.files(2, suffix);
-            if let Some(file) = files.into_iter().rfind(|file| size_of(file) > 1 << 20) {
+            // A pack's size depends on the machine's speed, and one that only records merges has no data.
+            if let Some(file) = files.into_iter().rfind(|file| size_of(file) > DATA_AT as u64) {
                 let copy = self.home.path().join("copy");
                 succeed(command("cp", "-r").arg(&dir).arg(&copy), "");
                 document(&["verify"], &copy, 0);
