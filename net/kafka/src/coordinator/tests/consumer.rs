@@ -275,6 +275,40 @@ fn a_classic_member_keeps_its_partitions_and_commits_through_both_migrations() {
 }
 
 #[test]
+fn only_a_downgrade_refuses_the_commit_of_another_members_partition() {
+    let mut rig = Rig::new();
+    // Nobody has partition 3.
+    let rebalance = |rig: &mut Rig, join: fn(&str) -> Join| {
+        rig.initial_delay = Duration::from_secs(1);
+        for member in ["a", "c"] {
+            let subscription = keeping(&["t".into()].into(), &of_t(&[]));
+            drop(rig.join(with_metadata(join(member), &subscription)).unwrap());
+        }
+        rig.pass(2);
+        let given = [("a", of_t(&[0, 1])), ("c", of_t(&[2]))];
+        let request = SyncRequest {
+            caller: rig.caller(&rig.membership().leader),
+            protocol_type: None,
+            protocol: None,
+            assignments: given.map(|(id, parts)| (id.into(), assignment(&parts))).into(),
+        };
+        answer(rig.groups.sync(&None, request, rig.now));
+        rig.membership().generation
+    };
+    let generation = rebalance(&mut rig, first);
+    assert_eq!(rig.commit_in("a", generation, 2), Ok(()));
+
+    rig.beat(&joining("b")).unwrap();
+    rig.beat(&brief("b", LEAVE)).unwrap();
+    assert_eq!(rig.membership().status().0, "classic");
+    let verdicts = [0, 2, 3].map(|index| rig.commit_in("a", generation, index));
+    assert_eq!(verdicts, [Ok(()), Err(Code::IllegalGeneration), Ok(())]);
+
+    let generation = rebalance(&mut rig, again);
+    assert_eq!(rig.commit_in("a", generation, 2), Ok(()));
+}
+
+#[test]
 fn a_classic_static_member_restarts_with_a_rebalance_if_partitions_would_stay_unread() {
     let join = |id, topic: &str, kept| {
         with_metadata(first(id), &keeping(&[topic.into()].into(), &of_t(kept)))
