@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
+use ringwood_core::frame::Lane;
 use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::shard::observe::INFO_LABEL;
 use ringwood_core::topology::Node;
@@ -86,6 +87,17 @@ impl Notices {
     pub(crate) fn peer_unresolved(&mut self, peer: NodeId) {
         let Node { name, address, .. } = &*self.nodes[&peer];
         self.report_once(peer, format!("address {address:?} of {name} does not resolve; retrying"));
+    }
+
+    /// A lane to a peer has failed while the control lane works, or works again.
+    pub(crate) fn lane_changed(&self, peer: NodeId, lane: Lane, has_failed: bool) {
+        let lane = format!("the {lane} lane to {}", self.nodes[&peer].name);
+        self.report(match has_failed {
+            true => format!(
+                "{lane} cannot connect, although the control lane works; check any proxy or firewall between the nodes"
+            ),
+            false => format!("{INFO_LABEL}{lane} is connected again"),
+        });
     }
 
     /// Skips a notice that repeats the last one about the same peer.

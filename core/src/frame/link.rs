@@ -55,7 +55,7 @@ impl LinkReplies {
     #[doc(hidden)]
     #[inline]
     pub fn on_send(&mut self) {
-        if self.accept_count > 1 {
+        if self.gets_receipts() {
             self.waited.get_or_insert(Nanos(0));
         }
     }
@@ -70,6 +70,14 @@ impl LinkReplies {
     #[must_use]
     pub fn is_accepted(&self) -> bool {
         self.accept_count > 0
+    }
+
+    /// Whether the peer sends receipts, and so is of release 0.1.7 or later.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn gets_receipts(&self) -> bool {
+        self.accept_count > 1
     }
 
     /// Takes received bytes. Returns once why the link is unusable, with the peer's code if any.

@@ -7,6 +7,8 @@
 pub mod assembler;
 pub mod client;
 pub mod code;
+#[doc(hidden)]
+pub mod detour;
 pub mod greeting;
 pub mod header;
 mod held;
@@ -100,7 +102,8 @@ codes! {
 codes! {
     /// What a connection carries. One lane's backlog never delays another's frames.
     Lane(u8) {
-        /// Between nodes: heartbeats, votes and acknowledgements, which must not queue behind blocks.
+        /// Between nodes: heartbeats, votes and acknowledgements, which must not queue behind blocks. It carries the
+        /// other lanes' frames only while their connections fail.
         Control = 1 "control",
         /// Between nodes: live replication of new blocks.
         Data = 2 "data",
@@ -135,11 +138,13 @@ impl Kind {
     pub const fn travels_on(self, lane: Lane) -> bool {
         match self {
             Self::Hello | Self::Refused => true,
-            Self::AppendEntries => matches!(lane, Lane::Data | Lane::Bulk),
+            Self::AppendEntries => matches!(lane, Lane::Data | Lane::Bulk | Lane::Control),
             // Tools that repair a stopped node's files connect as clients.
-            Self::BlockRequest | Self::BlockReply => matches!(lane, Lane::Bulk | Lane::Client),
+            Self::BlockRequest | Self::BlockReply => {
+                matches!(lane, Lane::Bulk | Lane::Control | Lane::Client)
+            }
             // A referral must arrive after the blocks that the leader has already sent.
-            Self::Restore | Self::Referral => matches!(lane, Lane::Bulk),
+            Self::Restore | Self::Referral => matches!(lane, Lane::Bulk | Lane::Control),
             Self::Heartbeat
             | Self::HeartbeatAck
             | Self::AppendEntriesAck
@@ -341,12 +346,17 @@ mod tests {
         let control = [
             Kind::Heartbeat,
             Kind::HeartbeatAck,
+            Kind::AppendEntries,
             Kind::AppendEntriesAck,
             Kind::VoteRequest,
             Kind::VoteReply,
             Kind::TimeoutNow,
+            Kind::BlockRequest,
+            Kind::BlockReply,
+            Kind::Restore,
             Kind::StateReport,
             Kind::BlockSums,
+            Kind::Referral,
             Kind::ReferralEnd,
         ];
         assert_eq!(passing(Gate::Lane(Lane::Control)), control);

@@ -229,7 +229,7 @@ messages! {
     MetadataRequest = 72, Gate::Lane(Lane::Client), size_of::<control::ArchivedMetadataRequest>();
     Call = 73, Gate::Lane(Lane::Client), CALL_SIZE_MAX + control::IMPORT_EXTRA_SIZE + control::FIELDS_SIZE;
     CallReply = 74, Gate::Any, FRAME_BODY_SIZE_MAX;
-    Probe = 75, Gate::Lane(Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
+    Probe = 75, Gate::Lane(Lane::Control | Lane::Data | Lane::Bulk), size_of::<ArchivedProbe>() + 8 * TROUBLED_COUNT_MAX;
     Terms = 76, Gate::Lane(Lane::Control), size_of::<ArchivedTerms>() + size_of::<ArchivedGroupTerm>() * GROUP_COUNT_MAX;
     ClockReport = 77, Gate::Lane(Lane::Control), size_of::<clock::ArchivedClockReport>() + size_of::<clock::ArchivedAged>() * AGED_COUNT_MAX;
     IntakeLimit = 78, Gate::Lane(Lane::Control), size_of::<ArchivedIntakeLimit>();

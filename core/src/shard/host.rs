@@ -50,8 +50,6 @@ pub enum Event<'a> {
     SlowFrame,
     /// A peer's connection is due a [receipt](crate::frame::link).
     ReceiptDue(ConnectionId),
-    /// Only the control lane to this peer has worked for seconds. That lasts until `Input::PeerConnected`.
-    DataLaneDown(NodeId),
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
     /// A new limit for the cache. It starts at `Shape::read_cache_size_min`.
@@ -198,7 +196,6 @@ impl Shard {
             Event::SpansRead(reads, parts) => self.reader().on_joint_round(reads, parts),
             Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
             Event::ReceiptDue(connection) => self.peers().send_accept(connection),
-            Event::DataLaneDown(peer) => self.replication().on_data_lane_down(peer),
             Event::ShareDeclined(write) => _ = self.storage().end_round(write, false),
             Event::CannotShare => self.storage.set_sharing(None, 0),
             Event::OffersFileChecks => self.repair().on_file_checks_offered(),

@@ -30,8 +30,6 @@ pub(crate) struct Cluster {
     pub(crate) lagging: BTreeSet<usize>,
     /// A node that receives only control messages, and so no blocks.
     pub(crate) control_only: Option<usize>,
-    /// The senders and receivers whose data lanes deliver nothing.
-    pub(crate) without_data: Vec<(usize, usize)>,
     /// A node that opens no connections to its peers.
     pub(crate) inbound_only: Option<usize>,
     /// Connections that lose everything, as (from, to).
@@ -71,7 +69,6 @@ impl Cluster {
             progress: Progress::default(),
             lagging: BTreeSet::new(),
             control_only: None,
-            without_data: Vec::new(),
             inbound_only: None,
             cut: BTreeSet::new(),
             hung: None,
@@ -204,8 +201,7 @@ impl Cluster {
         self.nodes[node].step(input);
         for (to, lane, frame) in std::mem::take(&mut self.nodes[node].outbox) {
             let peer = to.0 as usize - 1;
-            let is_blocked = self.control_only == Some(peer) && lane != Lane::Control
-                || self.without_data.contains(&(node, peer)) && lane == Lane::Data;
+            let is_blocked = self.control_only == Some(peer) && lane != Lane::Control;
             if self.links.contains(&(node, peer))
                 && !is_blocked
                 && !self.cut.contains(&(node, peer))

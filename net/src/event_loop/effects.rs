@@ -50,11 +50,7 @@ impl EventLoop {
 
     fn perform_one(&mut self, now: Nanos, effect: Effect) -> Result<(), NodeFailure> {
         match effect {
-            Effect::Send { to, lane, frame } => {
-                if let Some(link) = self.peers.find(to, lane) {
-                    link.send(now, frame);
-                }
-            }
+            Effect::Send { to, lane, frame } => self.peers.send(now, to, lane, frame),
             Effect::Reply { connection, frame, or_busy } => {
                 let frame = match frame.payload.is_empty() {
                     true => Some(frame),

@@ -6,7 +6,7 @@ use ringwood_core::shard::{Event, Input, Outgoing};
 
 use super::{EventLoop, Job};
 use crate::ring::{IoError, Outcome, Socket};
-use crate::transport::peers::{DataLane, LANES, LaneId, Loss};
+use crate::transport::peers::{LANES, LaneChange, LaneId, Loss};
 
 impl EventLoop {
     pub(super) fn dial_due(&mut self, now: Nanos) {
@@ -37,15 +37,12 @@ impl EventLoop {
         }
     }
 
-    /// Counts an interval in which the event loop has run, and reports the data lanes that have failed or returned.
+    /// Counts an interval in which the event loop has run, and reports the lanes that have failed or returned.
     pub(super) fn watch_links(&mut self, now: Nanos, interval: Nanos) {
-        for (peer, change) in self.peers.on_listened(interval) {
-            match change {
-                DataLane::Down => self.tell(now, Event::DataLaneDown(peer)),
-                DataLane::Back => {
-                    self.shard.step(now, Input::PeerConnected(peer), &mut self.effects)
-                }
-            }
+        for LaneChange { peer, lane, has_failed } in self.peers.on_listened(interval) {
+            self.notices.lane_changed(peer, lane, has_failed);
+            // As after a new connection, the shard sends again what may be lost.
+            self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
         }
     }
 
@@ -80,17 +77,10 @@ impl EventLoop {
         }
         link.outbox.push_first(hello);
         self.ring.receive(Job::LinkReceive { lane: id, generation }.token(), &socket);
-        // Bulk requests are retried separately, so that lane's state does not affect replication.
-        let lacks_data_lane = self.peers.link(id.sibling(Lane::Control)).lacks_data_lane();
-        match LANES[id.lane] {
-            Lane::Control if lacks_data_lane => {
-                self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
-                self.tell(now, Event::DataLaneDown(peer));
-            }
-            Lane::Control | Lane::Data if !lacks_data_lane => {
-                self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
-            }
-            _ => {}
+        // Bulk requests are retried separately, so that lane's state does not affect replication. A failed lane's
+        // connection carries nothing until it is accepted.
+        if LANES[id.lane] != Lane::Bulk && !self.peers.has_failed(id) {
+            self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A refused dial, unlike a timeout, shows that the peer's process is down. Frames for a
 //! disconnected link are dropped, and Raft resends them. Bulk frames are kept for the next
-//! connection, because their retries take seconds.
+//! connection, because their retries take seconds. A lane that keeps failing takes a
+//! [detour](ringwood_core::frame::detour).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,6 +11,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::detour::{Detours, Working};
 use ringwood_core::frame::link::LinkReplies;
 use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::{Nanos, NodeId};
@@ -30,9 +32,6 @@ const BACKOFF_MAX: Nanos = Nanos::from_millis(200);
 
 /// Connect timeout, above any realistic round trip.
 const DIAL_TIMEOUT: Nanos = Nanos::from_millis(1_000);
-
-/// How long a control lane may work without its data lane. Several attempts to connect fit in this time.
-const ALONE_MAX: Nanos = Nanos::from_millis(4_000);
 
 /// Queue size above which payloads are copied: a few milliseconds on a fast link.
 const ZERO_COPY_SIZE_MAX: usize = 1 << 20;
@@ -58,9 +57,12 @@ pub(crate) struct LaneId {
 impl LaneId {
     /// Another lane of the same peer.
     pub(crate) fn sibling(self, lane: Lane) -> Self {
-        let lane = LANES.iter().position(|it| *it == lane);
-        Self { lane: lane.expect("it is a peer lane"), ..self }
+        Self { lane: position_of(lane), ..self }
     }
+}
+
+fn position_of(lane: Lane) -> usize {
+    LANES.iter().position(|it| *it == lane).expect("it is a peer lane")
 }
 
 #[derive(Debug)]
@@ -108,17 +110,16 @@ pub(crate) struct Link {
     is_downgraded: bool,
     /// A lane to this peer has timed out, so the next handshake is padded.
     pub(crate) has_timed_out: bool,
-    /// How long this control lane has worked without its data lane.
-    alone: Nanos,
     state: State,
     backoff: Nanos,
 }
 
-/// News about a data lane that fails while its control lane works.
+/// A lane has failed while the peer's control lane works, or works again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DataLane {
-    Down,
-    Back,
+pub(crate) struct LaneChange {
+    pub(crate) peer: NodeId,
+    pub(crate) lane: Lane,
+    pub(crate) has_failed: bool,
 }
 
 /// What a closed or failed link means to the shard.
@@ -148,7 +149,6 @@ impl Link {
             replies: LinkReplies::new(peer, None),
             is_downgraded: false,
             has_timed_out: false,
-            alone: Nanos(0),
             state: State::Waiting { until: now },
             backoff: BACKOFF_MIN,
         }
@@ -288,28 +288,9 @@ impl Link {
         }
     }
 
-    /// Whether this is a control lane whose data lane counts as down.
-    pub(crate) fn lacks_data_lane(&self) -> bool {
-        self.alone > ALONE_MAX
-    }
-
     /// Whether the link is connected and, if its wire version has that step, accepted.
     fn is_working(&self) -> bool {
         matches!(self.state, State::Up { is_v1, .. } if is_v1 || self.replies.is_accepted())
-    }
-
-    /// Compares a control lane with its data lane after an interval.
-    fn follow_data_lane(&mut self, interval: Nanos, data: &Self) -> Option<DataLane> {
-        let was_down = self.lacks_data_lane();
-        if data.is_working() {
-            self.alone = Nanos(0);
-            // Otherwise the control lane's next connection tells the shard.
-            return (was_down && self.socket().is_some()).then_some(DataLane::Back);
-        }
-        if !was_down {
-            self.alone = if self.is_working() { self.alone.after(interval) } else { Nanos(0) };
-        }
-        (!was_down && self.lacks_data_lane()).then_some(DataLane::Down)
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -363,11 +344,68 @@ impl Link {
     }
 }
 
+/// The lanes to one peer.
+#[derive(Debug)]
+struct Lanes {
+    links: [Link; LANES.len()],
+    detours: Detours,
+}
+
+impl Lanes {
+    fn new(now: Nanos, peer: NodeId) -> Self {
+        let links = LANES.map(|lane| Link::new(now, peer, None, lane));
+        Self { links, detours: Detours::default() }
+    }
+
+    fn peer(&self) -> NodeId {
+        self.links[0].peer
+    }
+
+    fn reassign(&mut self, dial_at: Nanos, peer: NodeId) {
+        self.links.iter_mut().for_each(|link| link.reassign(dial_at, peer));
+        self.detours = Detours::default();
+    }
+
+    fn working(&self) -> Working {
+        let [control, data, bulk] = &self.links;
+        Working {
+            control: control.is_working(),
+            data: data.is_working(),
+            bulk: bulk.is_working(),
+            control_takes_all: control.is_working() && control.replies.gets_receipts(),
+        }
+    }
+
+    #[inline]
+    fn send(&mut self, now: Nanos, mut lane: Lane, frame: Outgoing) {
+        // Each connection needs its own `ClusterState`, including one whose handshake is under way.
+        if self.detours.has_failed(lane) && !ClusterState::starts(&frame.head) {
+            lane = self.detours.carrier(lane, self.working());
+        }
+        self.links[position_of(lane)].send(now, frame);
+    }
+
+    fn on_listened(&mut self, interval: Nanos) -> Vec<LaneChange> {
+        self.links.iter_mut().for_each(|link| link.replies.on_listened(interval));
+        let changed = self.detours.on_listened(interval, self.working());
+        let change = |lane| LaneChange {
+            peer: self.peer(),
+            lane,
+            has_failed: self.detours.has_failed(lane),
+        };
+        changed.into_iter().map(change).collect()
+    }
+}
+
+fn links_of(peers: &mut [Lanes]) -> impl Iterator<Item = &mut Link> {
+    peers.iter_mut().flat_map(|it| &mut it.links)
+}
+
 /// The links to all peers.
 #[derive(Debug)]
 pub(crate) struct Peers {
     /// A former peer's links stay, never due, until a new peer takes their position.
-    links: Vec<[Link; LANES.len()]>,
+    lanes: Vec<Lanes>,
     positions: BTreeMap<NodeId, usize>,
     addresses: BTreeMap<NodeId, String>,
     resolver: Resolver,
@@ -378,7 +416,7 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(relayed: BTreeMap<NodeId, String>, resolver: Resolver) -> Self {
         Self {
-            links: Vec::new(),
+            lanes: Vec::new(),
             positions: BTreeMap::new(),
             addresses: BTreeMap::new(),
             resolver,
@@ -403,26 +441,23 @@ impl Peers {
             return closed;
         }
         self.positions.retain(|node, _| addresses.contains_key(node));
-        for link in
-            self.links.iter_mut().flatten().filter(|link| !addresses.contains_key(&link.peer))
-        {
-            closed.extend(link.on_lost(now, None).0);
-            link.reassign(Nanos(u64::MAX), NO_PEER);
+        for lanes in self.lanes.iter_mut().filter(|it| !addresses.contains_key(&it.peer())) {
+            closed.extend(lanes.links.iter_mut().filter_map(|link| link.on_lost(now, None).0));
+            lanes.reassign(Nanos(u64::MAX), NO_PEER);
         }
         for (node, address) in
             addresses.iter().filter(|(node, address)| self.addresses.get(node) != Some(address))
         {
             let at = *self.positions.entry(*node).or_insert_with(|| {
-                let free = self.links.iter().position(|links| links[0].peer == NO_PEER);
-                free.unwrap_or_else(|| {
-                    self.links.push(LANES.map(|lane| Link::new(now, NO_PEER, None, lane)));
-                    self.links.len() - 1
-                })
+                let free = self.lanes.iter().position(|it| it.peer() == NO_PEER);
+                let at = free.unwrap_or_else(|| {
+                    self.lanes.push(Lanes::new(now, NO_PEER));
+                    self.lanes.len() - 1
+                });
+                self.lanes[at].reassign(now, *node);
+                at
             });
-            for link in &mut self.links[at] {
-                if link.peer == NO_PEER {
-                    link.reassign(now, *node);
-                }
+            for link in &mut self.lanes[at].links {
                 link.addresses = address.parse().into_iter().collect();
                 link.needs_lookup = true;
                 link.redial_now(now);
@@ -434,34 +469,41 @@ impl Peers {
     }
 
     pub(crate) fn link(&mut self, id: LaneId) -> &mut Link {
-        &mut self.links[id.peer][id.lane]
+        &mut self.lanes[id.peer].links[id.lane]
     }
 
     pub(crate) fn find(&mut self, peer: NodeId, lane: Lane) -> Option<&mut Link> {
         let lane = LANES.iter().position(|at| *at == lane)?;
-        Some(&mut self.links[*self.positions.get(&peer)?][lane])
+        Some(&mut self.lanes[*self.positions.get(&peer)?].links[lane])
+    }
+
+    /// Queues a frame on the connection that carries its lane.
+    #[inline]
+    pub(crate) fn send(&mut self, now: Nanos, to: NodeId, lane: Lane, frame: Outgoing) {
+        if let Some(at) = self.positions.get(&to) {
+            self.lanes[*at].send(now, lane, frame);
+        }
+    }
+
+    /// Whether a lane's frames may take a detour.
+    pub(crate) fn has_failed(&self, id: LaneId) -> bool {
+        self.lanes[id.peer].detours.has_failed(LANES[id.lane])
     }
 
     /// Counts an interval in which the event loop has run.
-    pub(crate) fn on_listened(&mut self, interval: Nanos) -> Vec<(NodeId, DataLane)> {
-        let mut changes = Vec::new();
-        for links in &mut self.links {
-            links.iter_mut().for_each(|link| link.replies.on_listened(interval));
-            let [control, data, _] = links;
-            changes.extend(control.follow_data_lane(interval, data).map(|it| (data.peer, it)));
-        }
-        changes
+    pub(crate) fn on_listened(&mut self, interval: Nanos) -> Vec<LaneChange> {
+        self.lanes.iter_mut().flat_map(|it| it.on_listened(interval)).collect()
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = LaneId> + use<> {
-        let count = self.links.len();
+        let count = self.lanes.len();
         (0..count).flat_map(|peer| (0..LANES.len()).map(move |lane| LaneId { peer, lane }))
     }
 
     /// Visits the links on which a send can start.
     pub(crate) fn for_each_ready(&mut self, mut visit: impl FnMut(LaneId, &mut Link)) {
-        for (peer, links) in self.links.iter_mut().enumerate() {
-            for (lane, link) in links.iter_mut().enumerate() {
+        for (peer, lanes) in self.lanes.iter_mut().enumerate() {
+            for (lane, link) in lanes.links.iter_mut().enumerate() {
                 if !link.outbox.is_empty() && !link.outbox.is_sending() && link.socket().is_some() {
                     visit(LaneId { peer, lane }, link);
                 }
@@ -472,7 +514,7 @@ impl Peers {
     /// Looks up the names of peers to which a lane has failed, and applies the results. If a name
     /// does not resolve, its last addresses stay in use.
     pub(crate) fn refresh_addresses(&mut self, now: Nanos, notices: &mut Notices) {
-        let links = self.links.iter_mut().flatten();
+        let links = links_of(&mut self.lanes);
         self.resolver.refresh(
             now,
             links.filter_map(|link| std::mem::take(&mut link.needs_lookup).then_some(link.peer)),
@@ -485,23 +527,21 @@ impl Peers {
             // Round-robin DNS must not reorder the list under a link that is working through it.
             addresses.sort_unstable();
             addresses.dedup();
-            for link in self.links.iter_mut().flatten().filter(|link| link.peer == peer) {
+            for link in links_of(&mut self.lanes).filter(|link| link.peer == peer) {
                 link.addresses.clone_from(&addresses);
             }
         }
     }
 
     pub(crate) fn set_gossiped(&mut self, moved: &BTreeMap<NodeId, SocketAddr>) {
-        for link in
-            self.links.iter_mut().flatten().filter(|it| !self.relayed.contains_key(&it.peer))
-        {
+        for link in links_of(&mut self.lanes).filter(|it| !self.relayed.contains_key(&it.peer)) {
             link.gossiped = moved.get(&link.peer).copied();
         }
     }
 
     /// Redials a peer that has just connected to this node.
     pub(crate) fn redial_now(&mut self, now: Nanos, peer: NodeId) {
-        let links = self.links.iter_mut().flatten();
+        let links = links_of(&mut self.lanes);
         for link in links.filter(|link| link.peer == peer) {
             link.redial_now(now);
         }
@@ -509,7 +549,7 @@ impl Peers {
 
     /// When the next redial is due.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
-        self.links.iter().flatten().filter_map(Link::due_at).min()
+        self.lanes.iter().flat_map(|it| &it.links).filter_map(Link::due_at).min()
     }
 }
 
@@ -578,47 +618,65 @@ mod tests {
         assert_eq!(link.address(), configured);
     }
 
-    fn connected(is_accepted: bool) -> Link {
-        let mut link = link();
-        dial(&mut link, BEGIN);
-        link.on_connected(BEGIN);
-        if is_accepted {
-            let accept = v2::Message::Accept(v2::Accept { node: link.peer.0 });
-            assert_eq!(link.replies.push(&accept.frame(ClusterTag::of(ClusterId(1)))), None);
+    const PEER: NodeId = NodeId(2);
+    const MINUTE: Nanos = Nanos::from_millis(60_000);
+
+    /// A peer whose lanes are connected, and have each had so many `Accept` frames.
+    fn connected(accept_counts: [usize; 3]) -> Lanes {
+        let mut lanes = Lanes::new(BEGIN, PEER);
+        let accept = v2::Message::Accept(v2::Accept { node: PEER.0 });
+        let accept = accept.frame(ClusterTag::of(ClusterId(1)));
+        for (link, count) in lanes.links.iter_mut().zip(accept_counts) {
+            dial(link, BEGIN);
+            link.on_connected(BEGIN);
+            assert_eq!(link.replies.push(&accept.repeat(count)), None);
         }
-        link
+        lanes
+    }
+
+    /// Sends a message on the data lane, and returns the lanes that have queued it.
+    fn carriers(lanes: &mut Lanes, message: &v2::Message) -> Vec<Lane> {
+        let head = message.frame(ClusterTag::of(ClusterId(1)));
+        lanes.links.iter_mut().for_each(|link| link.outbox.clear());
+        lanes.send(BEGIN, Lane::Data, Outgoing { head, payload: <_>::default() });
+        lanes.links.iter().filter(|it| !it.outbox.is_empty()).map(|it| it.lane).collect()
     }
 
     #[test]
-    fn a_data_lane_is_down_once_the_control_lane_has_worked_alone_without_a_break() {
-        let mut v1 = link();
-        v1.downgrade();
-        dial(&mut v1, BEGIN);
-        v1.on_connected(BEGIN);
-        let mut control = connected(true);
-        for (failing, working) in [(link(), connected(true)), (connected(false), v1)] {
-            assert_eq!(control.follow_data_lane(ALONE_MAX, &failing), None);
-            assert_eq!(control.follow_data_lane(ALONE_MAX, &working), None);
-            assert_eq!(control.follow_data_lane(ALONE_MAX, &failing), None);
-            assert_eq!(control.follow_data_lane(Nanos(1), &failing), Some(DataLane::Down));
-            assert_eq!(control.follow_data_lane(Nanos(1), &failing), None);
-            assert_eq!(control.follow_data_lane(Nanos(1), &working), Some(DataLane::Back));
-        }
-        // The peer is down or frozen.
-        for mut control in [link(), connected(false)] {
-            assert_eq!(control.follow_data_lane(Nanos(ALONE_MAX.0 + 1), &link()), None);
+    fn a_failed_lane_uses_another_connection_except_for_its_cluster_state() {
+        let probe = v2::Probe { sent_at: 0, epoch: 0, troubled: Vec::new(), is_reply: 0 };
+        let probe = v2::Message::Probe(probe);
+        let state = v2::Message::ClusterState(ClusterState::default());
+        for (accept_counts, carrier) in [
+            ([2, 2, 0], Lane::Data),
+            ([2, 0, 2], Lane::Bulk),
+            ([1, 0, 1], Lane::Bulk),
+            ([2, 0, 0], Lane::Control),
+            ([1, 0, 0], Lane::Data),
+            ([0, 0, 2], Lane::Data),
+        ] {
+            let mut lanes = connected(accept_counts);
+            assert_eq!(carriers(&mut lanes, &probe), [Lane::Data]);
+            let changes = lanes.on_listened(MINUTE);
+            let failure = LaneChange { peer: PEER, lane: Lane::Data, has_failed: true };
+            let has_failed = matches!(accept_counts, [1.., 0, _]);
+            assert_eq!(changes.contains(&failure), has_failed, "{accept_counts:?}");
+            assert_eq!(carriers(&mut lanes, &probe), [carrier], "{accept_counts:?}");
+            assert_eq!(carriers(&mut lanes, &state), [Lane::Data]);
         }
     }
 
     #[test]
-    fn a_data_lane_stays_down_while_the_control_lane_reconnects() {
-        let mut control = connected(true);
-        control.follow_data_lane(Nanos(ALONE_MAX.0 + 1), &link());
-        control.on_lost(BEGIN, None);
-        control.follow_data_lane(Nanos(1), &link());
-        assert!(control.lacks_data_lane());
-        assert_eq!(control.follow_data_lane(Nanos(1), &connected(true)), None);
-        assert!(!control.lacks_data_lane());
+    fn a_detour_ends_with_its_carrier_and_with_its_peer() {
+        let mut lanes = connected([2, 0, 0]);
+        lanes.on_listened(MINUTE);
+        let carrier = |it: &Lanes| it.detours.carrier(Lane::Data, it.working());
+        assert_eq!(carrier(&lanes), Lane::Control);
+        lanes.links[0].on_lost(BEGIN, None);
+        assert_eq!(carrier(&lanes), Lane::Data);
+        assert!(lanes.detours.has_failed(Lane::Data));
+        lanes.reassign(BEGIN, NodeId(3));
+        assert!(!lanes.detours.has_failed(Lane::Data));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use ringwood_core::frame::client::{Append, StatusRequest};
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason, ReadMode, RefusedReason};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::frame::peer::{AppendEntries, Heartbeat};
+use ringwood_core::frame::peer::Heartbeat;
 use ringwood_core::frame::{Lane, v2};
 use ringwood_core::id::ClusterId;
 use ringwood_core::limits::{READER_PATIENCE, STRANGER_COUNT_MAX};
@@ -242,7 +242,7 @@ fn a_frame_on_the_wrong_lane_is_refused_at_its_header() {
     assert_eq!(refusal(&mut twice), RefusedReason::HelloMisplaced);
 
     let mut control = as_peer(&endpoint, &second, &identity, Lane::Control);
-    control.send_part(&AppendEntries::default(), 32);
+    control.send_part(&Append::default(), 32);
     assert_eq!(refusal(&mut control), RefusedReason::UnexpectedKind);
 
     let mut data = as_peer(&endpoint, &second, &identity, Lane::Data);

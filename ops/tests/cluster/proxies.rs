@@ -1,4 +1,4 @@
-//! Proxies between nodes that acknowledge a connection's bytes and never deliver them.
+//! Proxies between nodes that discard the bytes of some connections, or close them.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -15,10 +15,10 @@ use ringwood_testing::{Nodes, Served, current, eventually, tempdir, unused_addre
 struct Faults {
     /// The lane of each connection so far, and whether the proxy discards its bytes.
     connections: Vec<(Lane, bool)>,
-    /// The callers' sockets on data lanes.
-    data_sockets: Vec<TcpStream>,
-    /// New connections of this lane are discarded from their first byte.
-    blocked: Option<Lane>,
+    /// The callers' sockets.
+    sockets: Vec<(Lane, TcpStream)>,
+    /// New connections of these lanes are discarded from their first byte.
+    blocked: Vec<Lane>,
 }
 
 /// Three nodes. The first leads the log `a`, and reaches the others through proxies.
@@ -47,6 +47,15 @@ impl Proxied {
     fn discard(&self, lane: Lane) {
         for connection in &mut self.faults.lock().unwrap().connections {
             connection.1 |= connection.0 == lane;
+        }
+    }
+
+    /// Closes the connections of these lanes, and lets no new one through.
+    fn block(&self, lanes: &[Lane]) {
+        let mut faults = self.faults.lock().unwrap();
+        faults.blocked = lanes.to_vec();
+        for (_, socket) in faults.sockets.iter().filter(|it| lanes.contains(&it.0)) {
+            let _ = socket.shutdown(Shutdown::Both);
         }
     }
 
@@ -93,9 +102,9 @@ fn forward(mut near: TcpStream, mut far: TcpStream, faults: &Mutex<Faults>) {
         let mut faults = faults.lock().unwrap();
         let place = *place.get_or_insert_with(|| {
             let lane = lane_of(&piece[..size]);
-            let is_blocked = faults.blocked == Some(lane);
+            let is_blocked = faults.blocked.contains(&lane);
             faults.connections.push((lane, is_blocked));
-            faults.data_sockets.extend(near.try_clone().ok().filter(|_| lane == Lane::Data));
+            faults.sockets.push((lane, near.try_clone().unwrap()));
             faults.connections.len() - 1
         });
         let is_discarded = faults.connections[place].1;
@@ -119,33 +128,31 @@ fn a_leader_replaces_connections_that_deliver_nothing() {
     assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\n");
 }
 
-#[test]
-fn a_leader_that_gets_no_data_connection_loses_its_logs() {
+/// Once the second node lacks an entry, only the first can lead.
+fn append_beside_a_dead_node(blocked: &[Lane]) {
     let home = tempdir();
-    let cluster = Proxied::start(home.path());
-    cluster.faults.lock().unwrap().blocked = Some(Lane::Data);
-    cluster.discard(Lane::Data);
+    let mut cluster = Proxied::start(home.path());
+    cluster.served.pop().unwrap().end();
+    cluster.block(blocked);
     cluster.nodes.run(current(), "append a", "two\n");
 
-    cluster.faults.lock().unwrap().blocked = None;
+    // The third node catches up through the same proxies, and then forms the majority.
+    cluster.served.push(cluster.nodes.serve(current(), 2, ""));
     cluster.nodes.await_health(current());
-    cluster.nodes.run(current(), "leader transfer a n1 --yes", "");
+    cluster.served.remove(1).end();
     cluster.nodes.run(current(), "append a", "three\n");
-    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\n");
+
+    cluster.block(&[]);
+    cluster.nodes.run(current(), "append a", "four\n");
+    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\nfour\n");
 }
 
 #[test]
-fn a_follower_without_a_data_connection_still_counts_for_its_leader() {
-    let home = tempdir();
-    let mut cluster = Proxied::start(home.path());
-    cluster.nodes.run(current(), "leader transfer a n2 --yes", "");
-    cluster.served.pop().unwrap().end();
-    cluster.faults.lock().unwrap().blocked = Some(Lane::Data);
-    for socket in &cluster.faults.lock().unwrap().data_sockets {
-        let _ = socket.shutdown(Shutdown::Both);
-    }
-    // The callee gives up on each attempt after 2 s.
-    eventually("the data lane has failed for 6 s", || cluster.count(Lane::Data, true) >= 4);
-    cluster.nodes.run(current(), "append a", "two\n");
-    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\n");
+fn records_reach_a_peer_whose_data_lane_fails() {
+    append_beside_a_dead_node(&[Lane::Data]);
+}
+
+#[test]
+fn records_reach_a_peer_that_has_only_a_control_lane() {
+    append_beside_a_dead_node(&[Lane::Data, Lane::Bulk]);
 }

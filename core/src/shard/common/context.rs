@@ -15,7 +15,7 @@ use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
 use crate::shard::{Config, Effect, Effects, Outgoing, Request, Shape};
 use crate::topology::Topology;
 use bytes::Bytes;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -48,9 +48,6 @@ pub(crate) struct Context {
     /// The peers that read batch frames.
     batch_readers: Vec<NodeId>,
     batches: Batches,
-    /// The peers that this node cannot send records to, although its control lane works. They get no group's beats or
-    /// vote requests, so this node leads only without them. It still follows them.
-    pub(crate) without_data_lane: BTreeSet<NodeId>,
     pub(crate) pace: Pace,
     pub(crate) backpressure: Backpressure,
     pub(crate) stages: Stages,
@@ -67,7 +64,6 @@ impl Context {
             writes_batches: false,
             batch_readers: Vec::new(),
             batches: Batches::default(),
-            without_data_lane: BTreeSet::new(),
             stages: Stages::new(now, config.me),
             config,
             topology,

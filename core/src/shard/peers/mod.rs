@@ -178,11 +178,6 @@ impl PeersState {
         self.missing_founders().next().is_some() && self.liveness.is_connected(peer)
     }
 
-    /// The live peers that this node cannot send records to.
-    pub(super) fn failed_data_lanes(&self, cx: &Context) -> impl Iterator<Item = NodeId> {
-        cx.without_data_lane.iter().copied().filter(|it| self.liveness.is_heard(cx.now, *it))
-    }
-
     pub(super) fn has_reported(&self, peer: NodeId) -> bool {
         self.reports.has_reported(peer)
     }
@@ -287,10 +282,6 @@ impl Peers<'_> {
                 missing.join(", ")
             ));
         }
-        alarms.extend(self.peers.failed_data_lanes(self.cx).map(|peer| {
-            let peer = topology.name_of(peer);
-            format!("this node can send heartbeats to {peer}, but no records; check any proxy between them")
-        }));
         let refuses = |peer, why| format!("this node refuses {}: {why}", topology.name_of(peer));
         alarms.extend(self.peers.identities.refused(now).map(|(peer, why)| refuses(peer, why)));
         for (peer, why) in self.peers.handshake.mismatches(now) {

@@ -140,8 +140,6 @@ impl Replicas<'_> {
                 self.replicas.journal.set_doubt(group.id(), doubt.or(group.lost()));
                 group.on_loss_flags_changed();
             }
-            Output::Send { to, message: raft::Message::VoteRequest { .. }, .. }
-                if self.cx.without_data_lane.contains(&to) => {}
             Output::Send { to, message, after } => {
                 if let raft::Message::TimeoutNow { term } = message {
                     self.replicas.groups[slot].on_transfer_started(term);

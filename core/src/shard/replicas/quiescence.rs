@@ -265,7 +265,7 @@ impl Quiescence {
 
 /// Liveness is applied before an epoch ends, because it cannot be attributed afterwards.
 impl Replicas<'_> {
-    pub(crate) fn end_epoch(&mut self) {
+    pub(super) fn end_epoch(&mut self) {
         self.apply_liveness();
         self.replicas.quiescence.end_epoch(self.cx.now);
     }

@@ -61,9 +61,7 @@ impl Replication<'_> {
         match FULL_WRITE_TIMES.iter().find(|(level, _)| Some(level) == own) {
             Some((_, span)) => *span,
             // Peers move no leader to a disk that is this slow.
-            None if self.is_overrun() || self.peers.failed_data_lanes(self.cx).next().is_some() => {
-                measured.max(WRITE_TIME_MAX)
-            }
+            None if self.is_overrun() => measured.max(WRITE_TIME_MAX),
             None => measured,
         }
     }

@@ -185,14 +185,12 @@ impl Replication<'_> {
         }
     }
 
-    /// For each peer that records can reach, the beats that it has not acknowledged.
+    /// For each connected peer, the beats that it has not acknowledged.
     fn pending_beats(&mut self) -> InlineVec<Vec<Beat>> {
         let peers = self.peers.nodes();
         let mut pending_beats = InlineVec::from_elem(Vec::new(), peers.len());
-        let is_connected = |peer: &NodeId| {
-            self.peers.liveness.is_connected(*peer) && !self.cx.without_data_lane.contains(peer)
-        };
-        let connected: InlineVec<bool> = peers.iter().map(is_connected).collect();
+        let connected: InlineVec<bool> =
+            peers.iter().map(|peer| self.peers.liveness.is_connected(*peer)).collect();
         let version = self.replicas.quiescence.version();
         for slot in self.replicas.groups.take_due_beats(version) {
             // A beat reports the durable index, so a block whose acknowledgement is lost makes a new one.

@@ -119,7 +119,6 @@ impl Replication<'_> {
     pub(crate) fn on_peer_connected(&mut self, peer: NodeId) {
         let now = self.cx.now;
         self.peers.liveness.on_connected(peer, true);
-        self.cx.without_data_lane.remove(&peer);
         self.replicas().on_peer_epoch(peer, None);
         self.set_fullness(peer, None);
         // The peer may have just started, and know neither leaders nor timeouts.
@@ -131,12 +130,6 @@ impl Replication<'_> {
         for slot in self.replicas.groups.slots() {
             self.replicas.groups[slot].on_peer_connected(peer);
         }
-    }
-
-    pub(crate) fn on_data_lane_down(&mut self, peer: NodeId) {
-        self.cx.without_data_lane.insert(peer);
-        // Otherwise the node's heartbeats would still stand for its groups'.
-        self.replicas().end_epoch();
     }
 
     pub(crate) fn on_peer_refused(&mut self, peer: NodeId) {

@@ -38,7 +38,6 @@ impl World<'_> {
                 Some("the tests of the disk's shared files run the check")
             }
             Event::SharedUsage(_) => Some("it only changes metrics"),
-            Event::DataLaneDown(_) => Some("`shard::half_broken` has lanes that fail alone"),
             Event::ReceiptDue(_) => Some("a simulated stream delivers its bytes or ends"),
             Event::ArchiveAlarms(_)
             | Event::OutsiderAlarms(_)

@@ -181,7 +181,8 @@ fn a_misplaced_frame_is_refused_at_its_header() {
     for (lane, kind) in [
         (Lane::Client, Kind::Heartbeat),
         (Lane::Client, Kind::AppendReply),
-        (Lane::Control, Kind::AppendEntries),
+        (Lane::Control, Kind::Append),
+        (Lane::Client, Kind::AppendEntries),
         (Lane::Data, Kind::VoteRequest),
         (Lane::Bulk, Kind::Append),
     ] {
