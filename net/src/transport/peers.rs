@@ -659,7 +659,7 @@ mod tests {
             assert_eq!(carriers(&mut lanes, &probe), [Lane::Data]);
             let changes = lanes.on_listened(MINUTE);
             let failure = LaneChange { peer: PEER, lane: Lane::Data, has_failed: true };
-            let has_failed = matches!(accept_counts, [1.., 0, _]);
+            let has_failed = accept_counts[0] > 0 && accept_counts[1] == 0;
             assert_eq!(changes.contains(&failure), has_failed, "{accept_counts:?}");
             assert_eq!(carriers(&mut lanes, &probe), [carrier], "{accept_counts:?}");
             assert_eq!(carriers(&mut lanes, &state), [Lane::Data]);
