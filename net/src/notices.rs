@@ -94,9 +94,9 @@ impl Notices {
         let lane = format!("the {lane} lane to {}", self.nodes[&peer].name);
         self.report(match has_failed {
             true => format!(
-                "{lane} cannot connect, although the control lane works; check any proxy or firewall between the nodes"
+                "{lane} fails, although the control lane works; check any proxy or firewall between the nodes"
             ),
-            false => format!("{INFO_LABEL}{lane} is connected again"),
+            false => format!("{INFO_LABEL}{lane} works again"),
         });
     }
 

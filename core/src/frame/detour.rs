@@ -1,142 +1,226 @@
-//! Chooses the connection for a lane's frames: its own, or another one while its own cannot be established.
+//! Compares the connections to one peer. It decides which to replace, and which carries a lane's frames.
 //!
-//! A proxy or a firewall may keep a peer's open connections and refuse new ones. Heartbeats then still arrive, so the
-//! peer counts as reachable. Records must therefore reach it too.
+//! A proxy may discard one connection's bytes, and a firewall may keep open connections and refuse new ones. A peer
+//! that gets heartbeats counts as reachable, so the frames of a failed lane take a *detour* over another connection.
 
 use super::Lane;
 use crate::id::Nanos;
 
-/// How long a lane may fail while the control lane works. Several attempts to connect fit in this time.
+/// A connection is silent after this wait for a [receipt](super::link), which takes about a second.
+const SILENT_AFTER: Nanos = Nanos::from_millis(2_000);
+
+/// The longest wait on a data or bulk connection. It allows for a callee that stalls for the longest election timeout.
+const RECEIPT_TIMEOUT: Nanos = Nanos::from_millis(5_000);
+
+/// How long a lane may fail while the peer answers on another. Several attempts to connect fit in this time.
 const FAILURE_TIME_MAX: Nanos = Nanos::from_millis(4_000);
 
-/// The connections to a peer that it has accepted.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Working {
-    /// The control lane's.
-    pub control: bool,
-    /// The data lane's.
-    pub data: bool,
-    /// The bulk lane's.
-    pub bulk: bool,
-    /// The peer takes every lane's frames on the control connection, as from 0.1.7 on.
-    pub control_takes_all: bool,
+/// A lane must work for this long before its failures are forgotten. A new connection may pass a handshake, and no records.
+const RECOVERY_TIME: Nanos = Nanos::from_millis(30_000);
+
+/// A connection that the peer has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Accepted {
+    /// How long its oldest unconfirmed bytes have waited for a receipt.
+    pub waited: Nanos,
+    /// The peer sends receipts, and takes the kinds of the data and bulk lanes on any connection, as from 0.1.7 on.
+    pub takes_detours: bool,
 }
 
-impl Working {
-    fn has(self, lane: Lane) -> bool {
-        match lane {
-            Lane::Control => self.control,
-            Lane::Data => self.data,
-            Lane::Bulk => self.bulk,
-            Lane::Client => unreachable!("a peer has no client lane"),
+/// The connections of the control, data and bulk lane.
+pub type Connections = [Option<Accepted>; 3];
+
+/// What the caller must do or report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Close the lane's connection, and dial again.
+    Replace(Lane),
+    /// The lane's frames take a detour from now on, if there is one.
+    Failed(Lane),
+    /// The lane carries its own frames again.
+    Recovered(Lane),
+}
+
+/// The recent history of the data or bulk lane.
+#[derive(Debug, Default)]
+struct History {
+    /// The sum of its failures since it last worked for [`RECOVERY_TIME`].
+    failed_for: Nanos,
+    worked_for: Nanos,
+}
+
+impl History {
+    fn has_failed(&self) -> bool {
+        self.failed_for > FAILURE_TIME_MAX
+    }
+
+    fn record(&mut self, span: Nanos, has_worked: bool) {
+        if has_worked {
+            self.worked_for = self.worked_for.after(span);
+        } else {
+            (self.failed_for, self.worked_for) = (self.failed_for.after(span), Nanos(0));
+        }
+        if self.worked_for >= RECOVERY_TIME {
+            self.failed_for = Nanos(0);
         }
     }
 }
 
-/// How long each lane to one peer has failed while the control lane worked.
+/// How the lanes to one peer have worked.
 #[derive(Debug, Default)]
 pub struct Detours {
-    data: Nanos,
-    bulk: Nanos,
+    /// How long the control connection has been silent while the peer answered on another.
+    control_failed_for: Nanos,
+    data: History,
+    bulk: History,
+}
+
+fn is_answered(connection: Option<Accepted>) -> bool {
+    connection.is_some_and(|it| it.waited < SILENT_AFTER)
 }
 
 impl Detours {
-    /// Whether a lane's frames may take another connection.
+    /// Whether a lane's frames take a detour, if there is one.
     #[inline]
     #[must_use]
     pub fn has_failed(&self, lane: Lane) -> bool {
         match lane {
-            Lane::Data => self.data > FAILURE_TIME_MAX,
-            Lane::Bulk => self.bulk > FAILURE_TIME_MAX,
+            Lane::Data => self.data.has_failed(),
+            Lane::Bulk => self.bulk.has_failed(),
             Lane::Control | Lane::Client => false,
         }
     }
 
-    /// Counts a time in which the node has run. Returns the lanes for which [`Self::has_failed`] has changed.
-    pub fn on_listened(&mut self, span: Nanos, working: Working) -> Vec<Lane> {
-        // A peer that is down or frozen says nothing about a single lane.
-        if !working.control {
-            return Vec::new();
+    /// Counts a time in which the node has run. A lane fails or recovers only while the control lane works.
+    pub fn on_listened(&mut self, span: Nanos, [control, data, bulk]: Connections) -> Vec<Verdict> {
+        let mut verdicts = Vec::new();
+        for (lane, connection, history) in
+            [(Lane::Data, data, &mut self.data), (Lane::Bulk, bulk, &mut self.bulk)]
+        {
+            if connection.is_some_and(|it| it.waited >= RECEIPT_TIMEOUT) {
+                verdicts.push(Verdict::Replace(lane));
+            }
+            let had_failed = history.has_failed();
+            if is_answered(control) {
+                history.record(span, is_answered(connection));
+            }
+            match (had_failed, history.has_failed()) {
+                (false, true) => verdicts.push(Verdict::Failed(lane)),
+                (true, false) => verdicts.push(Verdict::Recovered(lane)),
+                _ => {}
+            }
         }
-        let before = [Lane::Data, Lane::Bulk].map(|lane| (lane, self.has_failed(lane)));
-        self.data = if working.data { Nanos(0) } else { self.data.after(span) };
-        self.bulk = if working.bulk { Nanos(0) } else { self.bulk.after(span) };
-        let changed = before.into_iter().filter(|(lane, was)| self.has_failed(*lane) != *was);
-        changed.map(|(lane, _)| lane).collect()
+        // A frozen peer keeps its control connection, because a firewall may allow no new one.
+        let is_silent = control.is_some() && !is_answered(control);
+        self.control_failed_for = match is_silent && (is_answered(data) || is_answered(bulk)) {
+            true => self.control_failed_for.after(span),
+            false => Nanos(0),
+        };
+        if self.control_failed_for > FAILURE_TIME_MAX {
+            verdicts.push(Verdict::Replace(Lane::Control));
+        }
+        verdicts
     }
 
     /// The lane whose connection carries the frames of `lane`. Control comes last, because records delay heartbeats.
     #[must_use]
-    pub fn carrier(&self, lane: Lane, working: Working) -> Lane {
-        assert!(working.control || !working.control_takes_all);
+    pub fn carrier(&self, lane: Lane, [control, data, bulk]: Connections) -> Lane {
+        assert_ne!(lane, Lane::Client, "a peer has no client lane");
         if !self.has_failed(lane) {
             return lane;
         }
-        let control = working.control_takes_all.then_some(Lane::Control);
-        [lane, Lane::Bulk].into_iter().find(|it| working.has(*it)).or(control).unwrap_or(lane)
+        let can_carry = |(carrier, connection): &(Lane, Option<Accepted>)| {
+            // Every release takes the data lane's kinds on the bulk lane.
+            let is_allowed =
+                connection.is_some_and(|it| it.takes_detours || *carrier == Lane::Bulk);
+            is_allowed && !self.has_failed(*carrier)
+        };
+        let carriers = [(Lane::Data, data), (Lane::Bulk, bulk), (Lane::Control, control)];
+        carriers.into_iter().find(can_carry).map_or(lane, |(carrier, _)| carrier)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::{Gate, Kind, v2};
+    use super::Lane::{Bulk, Control, Data};
+    use super::Verdict::{Failed, Recovered, Replace};
     use super::*;
 
-    const ALL: Working = Working { control: true, data: true, bulk: true, control_takes_all: true };
-    const ONLY_CONTROL: Working = Working { data: false, bulk: false, ..ALL };
-    const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
+    const fn waited(waited: Nanos) -> Option<Accepted> {
+        Some(Accepted { waited, takes_detours: true })
+    }
 
-    fn failed(working: Working) -> Detours {
-        let mut detours = Detours::default();
-        detours.on_listened(FAILURE_TIME_MAX.after(Nanos(1)), working);
-        detours
+    const UP: Option<Accepted> = waited(Nanos(SILENT_AFTER.0 - 1));
+    const SILENT: Option<Accepted> = waited(SILENT_AFTER);
+    const OVERDUE: Option<Accepted> = waited(RECEIPT_TIMEOUT);
+    const OLDER: Option<Accepted> = Some(Accepted { waited: Nanos(0), takes_detours: false });
+    const LANES: [Lane; 3] = [Control, Data, Bulk];
+    const HOUR: Nanos = Nanos::from_millis(3_600_000);
+
+    #[test]
+    fn a_lane_fails_by_the_sum_of_its_outages_until_it_has_worked_for_long() {
+        let almost = Nanos(RECOVERY_TIME.0 - 1);
+        for (lane, down) in [(Data, [UP, None, UP]), (Bulk, [UP, UP, SILENT])] {
+            let mut detours = Detours::default();
+            for (span, connections, verdicts) in [
+                (FAILURE_TIME_MAX, down, &[][..]),
+                (RECOVERY_TIME, [UP; 3], &[]),
+                (FAILURE_TIME_MAX, down, &[]),
+                (almost, [UP; 3], &[]),
+                (Nanos(1), down, &[Failed(lane)]),
+                (almost, [UP; 3], &[]),
+                (HOUR, [None, UP, UP], &[]),
+            ] {
+                assert_eq!(detours.on_listened(span, connections), verdicts);
+            }
+            assert_eq!(LANES.map(|it| detours.has_failed(it)), LANES.map(|it| it == lane));
+            assert_eq!(detours.on_listened(Nanos(1), [UP; 3]), [Recovered(lane)]);
+            assert_eq!(LANES.map(|it| detours.carrier(it, [UP; 3])), LANES);
+        }
     }
 
     #[test]
-    fn a_lane_fails_once_the_control_lane_has_worked_without_it() {
-        for (lane, working) in [
-            (Lane::Data, Working { data: false, ..ALL }),
-            (Lane::Bulk, Working { bulk: false, ..ALL }),
-        ] {
+    fn a_frozen_peer_keeps_its_control_connection_and_gets_no_detour() {
+        let mut detours = Detours::default();
+        assert_eq!(detours.on_listened(HOUR, [SILENT; 3]), []);
+        assert_eq!(detours.on_listened(HOUR, [OVERDUE; 3]), [Replace(Data), Replace(Bulk)]);
+        assert_eq!(detours.on_listened(HOUR, [OVERDUE, None, None]), []);
+        assert_eq!(detours.on_listened(HOUR, [None; 3]), []);
+    }
+
+    #[test]
+    fn a_silent_control_connection_is_replaced_if_the_peer_answers_on_another() {
+        for alone in [[SILENT, UP, None], [SILENT, None, UP]] {
             let mut detours = Detours::default();
-            for working in [working, ALL, Working::default(), Working::default(), working] {
-                assert_eq!(detours.on_listened(FAILURE_TIME_MAX, working), []);
-                assert_eq!(detours.carrier(lane, working), lane);
+            for connections in [alone, [SILENT; 3], alone, [UP; 3], alone] {
+                assert_eq!(detours.on_listened(FAILURE_TIME_MAX, connections), []);
             }
-            assert_eq!(detours.on_listened(Nanos(1), working), [lane]);
-            // The lane stays failed while the control lane reconnects.
-            for working in [working, Working::default(), working] {
-                assert_eq!(detours.on_listened(Nanos(1), working), []);
-                assert_eq!(LANES.map(|it| detours.has_failed(it)), LANES.map(|it| it == lane));
-            }
-            assert_eq!(detours.on_listened(Nanos(1), ALL), [lane]);
-            assert!(!detours.has_failed(lane));
+            assert_eq!(detours.on_listened(Nanos(1), alone), [Replace(Control)]);
         }
     }
 
     #[test]
     fn a_failed_lane_takes_the_first_connection_that_works() {
-        use Lane::{Bulk, Control, Data};
-        let older = |working| Working { control_takes_all: false, ..working };
-        for (working, carriers) in [
-            (ALL, [Control, Data, Bulk]),
-            (Working { data: false, ..ALL }, [Control, Bulk, Bulk]),
-            (Working { bulk: false, ..ALL }, [Control, Data, Control]),
-            (ONLY_CONTROL, [Control, Control, Control]),
-            (older(Working { data: false, ..ALL }), [Control, Bulk, Bulk]),
-            (older(ONLY_CONTROL), [Control, Data, Bulk]),
-            (Working::default(), [Control, Data, Bulk]),
+        for (during, now, carriers) in [
+            ([UP, None, UP], [UP; 3], [Control, Bulk, Bulk]),
+            ([UP, None, UP], [UP, None, None], [Control, Control, Bulk]),
+            ([UP, UP, None], [UP; 3], [Control, Data, Data]),
+            ([UP, None, None], [UP; 3], [Control; 3]),
+            ([UP, None, None], [None, UP, UP], LANES),
+            ([OLDER, None, OLDER], [OLDER; 3], [Control, Bulk, Bulk]),
+            ([OLDER, OLDER, None], [OLDER; 3], LANES),
+            ([OLDER, None, None], [OLDER; 3], LANES),
         ] {
-            let detours = failed(ONLY_CONTROL);
-            assert_eq!(LANES.map(|it| detours.carrier(it, working)), carriers, "{working:?}");
+            let mut detours = Detours::default();
+            detours.on_listened(HOUR, during);
+            assert_eq!(LANES.map(|it| detours.carrier(it, now)), carriers, "{during:?}, {now:?}");
         }
     }
 
     #[test]
     fn a_carrier_takes_every_kind_of_the_lane() {
-        for (lane, carrier) in
-            [(Lane::Data, Lane::Bulk), (Lane::Data, Lane::Control), (Lane::Bulk, Lane::Control)]
-        {
+        for (lane, carrier) in [(Data, Bulk), (Data, Control), (Bulk, Data), (Bulk, Control)] {
             for kind in Kind::ALL.iter().filter(|it| it.enters_on(lane)) {
                 assert!(kind.enters_on(carrier), "{kind} on {carrier}");
             }

@@ -5,6 +5,7 @@
 
 use super::assembler::{Assembler, TagPolicy};
 use super::code::RefusedReason;
+use super::detour::Accepted;
 use super::message::Message;
 use super::v2::{self, Received};
 use crate::bugs::{self, Bug};
@@ -14,9 +15,6 @@ use crate::id::{Nanos, NodeId};
 /// address. A port forwarder or another service may accept a connection and never answer. Equal to
 /// the longest election timeout.
 const ACCEPT_TIMEOUT: Nanos = Nanos::from_millis(3_000);
-
-/// The longest wait for a receipt. It allows for a callee that stalls for the longest election timeout.
-const RECEIPT_TIMEOUT: Nanos = Nanos::from_millis(5_000);
 
 /// What has come back on one connection to a peer.
 #[derive(Debug)]
@@ -28,6 +26,7 @@ pub struct LinkReplies {
     accept_count: u64,
     /// The wait since the first send after the last receipt.
     waited: Option<Nanos>,
+    is_given_up: bool,
 }
 
 impl LinkReplies {
@@ -41,14 +40,20 @@ impl LinkReplies {
             accept_by: expect_sent_at.map(|at| at.after(ACCEPT_TIMEOUT)),
             accept_count: 0,
             waited: None,
+            is_given_up: false,
         }
     }
 
     /// Whether the peer should have accepted the link or sent a receipt by now, and has not.
     #[must_use]
     pub fn is_overdue(&self, now: Nanos) -> bool {
-        self.accept_by.is_some_and(|deadline| deadline <= now)
-            || self.waited.is_some_and(|waited| waited >= RECEIPT_TIMEOUT)
+        self.is_given_up || self.accept_by.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// The caller has [decided](super::detour::Verdict::Replace) to wait no longer for a receipt.
+    #[doc(hidden)]
+    pub fn give_up(&mut self) {
+        self.is_given_up = true;
     }
 
     /// Call it before bytes leave, so that their receipt cannot come first.
@@ -72,11 +77,14 @@ impl LinkReplies {
         self.accept_count > 0
     }
 
-    /// Whether the peer sends receipts, and so is of release 0.1.7 or later.
+    /// The state of the connection, once its handshake is complete.
     #[doc(hidden)]
-    #[inline]
     #[must_use]
-    pub fn gets_receipts(&self) -> bool {
+    pub fn as_accepted(&self) -> Accepted {
+        Accepted { waited: self.waited.unwrap_or_default(), takes_detours: self.gets_receipts() }
+    }
+
+    fn gets_receipts(&self) -> bool {
         self.accept_count > 1
     }
 
@@ -139,34 +147,37 @@ mod tests {
         replies
     }
 
-    /// Sends, and listens for `millis`, twice.
-    fn is_overdue_after_sends(replies: &mut LinkReplies, millis: u64) -> bool {
+    const SECOND: Nanos = Nanos::from_millis(1_000);
+
+    /// Sends, and listens for a second, twice.
+    fn after_sends(replies: &mut LinkReplies) -> Accepted {
         for _ in 0..2 {
             replies.on_send();
-            replies.on_listened(Nanos::from_millis(millis));
+            replies.on_listened(SECOND);
         }
-        replies.is_overdue(Nanos(0))
+        replies.as_accepted()
     }
 
     #[test]
     fn the_wait_for_a_receipt_counts_from_the_first_send() {
-        assert!(is_overdue_after_sends(&mut accepted(2), 2_500));
         let mut replies = accepted(2);
         for _ in 0..3 {
-            assert!(!is_overdue_after_sends(&mut replies, 2_499));
+            let waited = SECOND.after(SECOND);
+            assert_eq!(after_sends(&mut replies), Accepted { waited, takes_detours: true });
             assert_eq!(replies.push(&accept(2)), None);
         }
+        assert!(!replies.is_overdue(Nanos(u64::MAX)));
+        replies.give_up();
+        assert!(replies.is_overdue(Nanos(0)));
     }
 
     #[test]
-    fn an_idle_link_an_older_peer_and_a_stalled_caller_are_not_overdue() {
+    fn an_idle_link_and_a_link_to_an_older_peer_wait_for_nothing() {
         let mut idle = accepted(2);
-        idle.on_listened(RECEIPT_TIMEOUT);
-        assert!(!idle.is_overdue(RECEIPT_TIMEOUT));
-        assert!(!is_overdue_after_sends(&mut accepted(1), 60_000));
-        let mut stalled = accepted(2);
-        stalled.on_send();
-        assert!(!stalled.is_overdue(Nanos::from_millis(60_000)));
+        idle.on_listened(SECOND);
+        assert_eq!(idle.as_accepted().waited, Nanos(0));
+        let older = after_sends(&mut accepted(1));
+        assert_eq!(older, Accepted { waited: Nanos(0), takes_detours: false });
     }
 
     #[test]

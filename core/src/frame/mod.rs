@@ -102,8 +102,8 @@ codes! {
 codes! {
     /// What a connection carries. One lane's backlog never delays another's frames.
     Lane(u8) {
-        /// Between nodes: heartbeats, votes and acknowledgements, which must not queue behind blocks. It carries the
-        /// other lanes' frames only while their connections fail.
+        /// Between nodes: heartbeats, votes and acknowledgements, which must not queue behind blocks. It carries blocks
+        /// only while both other lanes fail.
         Control = 1 "control",
         /// Between nodes: live replication of new blocks.
         Data = 2 "data",
@@ -137,14 +137,10 @@ impl Kind {
     #[must_use]
     pub const fn travels_on(self, lane: Lane) -> bool {
         match self {
-            Self::Hello | Self::Refused => true,
-            Self::AppendEntries => matches!(lane, Lane::Data | Lane::Bulk | Lane::Control),
-            // Tools that repair a stopped node's files connect as clients.
-            Self::BlockRequest | Self::BlockReply => {
-                matches!(lane, Lane::Bulk | Lane::Control | Lane::Client)
-            }
-            // A referral must arrive after the blocks that the leader has already sent.
-            Self::Restore | Self::Referral => matches!(lane, Lane::Bulk | Lane::Control),
+            // Tools that repair a stopped node's files request blocks as clients.
+            Self::Hello | Self::Refused | Self::BlockRequest | Self::BlockReply => true,
+            // These belong on the data or bulk lane, but may take a detour.
+            Self::AppendEntries | Self::Restore | Self::Referral => !matches!(lane, Lane::Client),
             Self::Heartbeat
             | Self::HeartbeatAck
             | Self::AppendEntriesAck
@@ -310,8 +306,8 @@ mod tests {
         }
         let on = |lane| Kind::ALL.iter().filter(move |kind| kind.travels_on(lane));
         let blocks = [Kind::Hello, Kind::Refused, Kind::AppendEntries];
-        assert!(on(Lane::Data).eq(blocks.iter()));
         let past = [Kind::BlockRequest, Kind::BlockReply, Kind::Restore, Kind::Referral];
+        assert!(on(Lane::Data).eq(blocks.iter().chain(&past)));
         assert!(on(Lane::Bulk).eq(blocks.iter().chain(&past)));
     }
 
@@ -334,7 +330,6 @@ mod tests {
             Kind::AcceptLoss,
         ];
         assert_eq!(passing(Gate::Lane(Lane::Client)), client);
-        assert_eq!(passing(Gate::Lane(Lane::Data)), [Kind::AppendEntries]);
         let bulk = [
             Kind::AppendEntries,
             Kind::BlockRequest,
@@ -342,6 +337,7 @@ mod tests {
             Kind::Restore,
             Kind::Referral,
         ];
+        assert_eq!(passing(Gate::Lane(Lane::Data)), bulk);
         assert_eq!(passing(Gate::Lane(Lane::Bulk)), bulk);
         let control = [
             Kind::Heartbeat,

@@ -77,9 +77,9 @@ impl EventLoop {
         }
         link.outbox.push_first(hello);
         self.ring.receive(Job::LinkReceive { lane: id, generation }.token(), &socket);
-        // Bulk requests are retried separately, so that lane's state does not affect replication. A failed lane's
-        // connection carries nothing until it is accepted.
-        if LANES[id.lane] != Lane::Bulk && !self.peers.has_failed(id) {
+        // Bulk requests are retried separately, so that lane's state does not affect replication. Nor does a connection
+        // whose frames take a detour.
+        if LANES[id.lane] != Lane::Bulk && !self.peers.is_on_detour(id) {
             self.shard.step(now, Input::PeerConnected(peer), &mut self.effects);
         }
     }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::RefusedReason;
-use ringwood_core::frame::detour::{Detours, Working};
+use ringwood_core::frame::detour::{Accepted, Connections, Detours, Verdict};
 use ringwood_core::frame::link::LinkReplies;
 use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::{Nanos, NodeId};
@@ -288,9 +288,10 @@ impl Link {
         }
     }
 
-    /// Whether the link is connected and, if its wire version has that step, accepted.
-    fn is_working(&self) -> bool {
-        matches!(self.state, State::Up { is_v1, .. } if is_v1 || self.replies.is_accepted())
+    /// The connection, if it is up and, where its wire version has that step, accepted.
+    fn accepted(&self) -> Option<Accepted> {
+        let State::Up { is_v1, .. } = self.state else { return None };
+        (is_v1 || self.replies.is_accepted()).then(|| self.replies.as_accepted())
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -366,34 +367,36 @@ impl Lanes {
         self.detours = Detours::default();
     }
 
-    fn working(&self) -> Working {
-        let [control, data, bulk] = &self.links;
-        Working {
-            control: control.is_working(),
-            data: data.is_working(),
-            bulk: bulk.is_working(),
-            control_takes_all: control.is_working() && control.replies.gets_receipts(),
-        }
+    fn connections(&self) -> Connections {
+        self.links.each_ref().map(Link::accepted)
+    }
+
+    fn carrier(&self, lane: Lane) -> Lane {
+        self.detours.carrier(lane, self.connections())
     }
 
     #[inline]
     fn send(&mut self, now: Nanos, mut lane: Lane, frame: Outgoing) {
         // Each connection needs its own `ClusterState`, including one whose handshake is under way.
         if self.detours.has_failed(lane) && !ClusterState::starts(&frame.head) {
-            lane = self.detours.carrier(lane, self.working());
+            lane = self.carrier(lane);
         }
         self.links[position_of(lane)].send(now, frame);
     }
 
     fn on_listened(&mut self, interval: Nanos) -> Vec<LaneChange> {
         self.links.iter_mut().for_each(|link| link.replies.on_listened(interval));
-        let changed = self.detours.on_listened(interval, self.working());
-        let change = |lane| LaneChange {
-            peer: self.peer(),
-            lane,
-            has_failed: self.detours.has_failed(lane),
-        };
-        changed.into_iter().map(change).collect()
+        let (peer, mut changes) = (self.peer(), Vec::new());
+        for verdict in self.detours.on_listened(interval, self.connections()) {
+            match verdict {
+                Verdict::Replace(lane) => self.links[position_of(lane)].replies.give_up(),
+                Verdict::Failed(lane) => changes.push(LaneChange { peer, lane, has_failed: true }),
+                Verdict::Recovered(lane) => {
+                    changes.push(LaneChange { peer, lane, has_failed: false });
+                }
+            }
+        }
+        changes
     }
 }
 
@@ -485,9 +488,9 @@ impl Peers {
         }
     }
 
-    /// Whether a lane's frames may take a detour.
-    pub(crate) fn has_failed(&self, id: LaneId) -> bool {
-        self.lanes[id.peer].detours.has_failed(LANES[id.lane])
+    /// Whether another connection carries a lane's frames.
+    pub(crate) fn is_on_detour(&self, id: LaneId) -> bool {
+        self.lanes[id.peer].carrier(LANES[id.lane]) != LANES[id.lane]
     }
 
     /// Counts an interval in which the event loop has run.
@@ -670,13 +673,24 @@ mod tests {
     fn a_detour_ends_with_its_carrier_and_with_its_peer() {
         let mut lanes = connected([2, 0, 0]);
         lanes.on_listened(MINUTE);
-        let carrier = |it: &Lanes| it.detours.carrier(Lane::Data, it.working());
+        let carrier = |it: &Lanes| it.carrier(Lane::Data);
         assert_eq!(carrier(&lanes), Lane::Control);
         lanes.links[0].on_lost(BEGIN, None);
         assert_eq!(carrier(&lanes), Lane::Data);
         assert!(lanes.detours.has_failed(Lane::Data));
         lanes.reassign(BEGIN, NodeId(3));
         assert!(!lanes.detours.has_failed(Lane::Data));
+    }
+
+    #[test]
+    fn only_the_connection_without_a_receipt_is_overdue() {
+        for silent in 0..LANES.len() {
+            let mut lanes = connected([2; 3]);
+            lanes.links[silent].replies.on_send();
+            lanes.on_listened(MINUTE);
+            let overdue = lanes.links.each_ref().map(|it| it.is_overdue(BEGIN));
+            assert_eq!(overdue, [0, 1, 2].map(|it| it == silent));
+        }
     }
 
     #[test]

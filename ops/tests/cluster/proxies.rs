@@ -9,7 +9,8 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::v2::Received;
-use ringwood_testing::{Nodes, Served, current, eventually, tempdir, unused_address};
+use ringwood_testing::{Nodes, Served, current, eventually, pid_of, tempdir, unused_address};
+use rustix::process::{Signal, kill_process};
 
 #[derive(Default)]
 struct Faults {
@@ -145,6 +146,22 @@ fn append_beside_a_dead_node(blocked: &[Lane]) {
     cluster.block(&[]);
     cluster.nodes.run(current(), "append a", "four\n");
     assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\nfour\n");
+}
+
+#[test]
+fn a_frozen_peer_stays_reachable_if_no_new_connection_gets_through() {
+    let home = tempdir();
+    let mut cluster = Proxied::start(home.path());
+    cluster.faults.lock().unwrap().blocked = vec![Lane::Control, Lane::Data, Lane::Bulk];
+    let frozen = pid_of(&cluster.served[1].0);
+    kill_process(frozen, Signal::STOP).unwrap();
+    cluster.nodes.run(current(), "append a", "two\n");
+    // The first attempt follows the timeout of the receipts, and the second that of the handshake.
+    eventually("the leader dials a second time", || cluster.count(Lane::Data, true) >= 2);
+    kill_process(frozen, Signal::CONT).unwrap();
+    cluster.served.pop().unwrap().end();
+    cluster.nodes.run(current(), "append a", "three\n");
+    assert_eq!(cluster.nodes.run(current(), "read a", ""), "one\ntwo\nthree\n");
 }
 
 #[test]
