@@ -566,6 +566,7 @@ mod tests {
     use ringwood_core::id::ClusterId;
 
     use super::*;
+    use crate::ring::{IoBackend, Ring, RingOptions};
 
     const BEGIN: Nanos = Nanos::from_millis(5_000);
 
@@ -690,6 +691,19 @@ mod tests {
             lanes.on_listened(MINUTE);
             let overdue = lanes.links.each_ref().map(|it| it.is_overdue(BEGIN));
             assert_eq!(overdue, [0, 1, 2].map(|it| it == silent));
+        }
+    }
+
+    #[test]
+    fn the_event_loop_wakes_for_the_earliest_redial() {
+        let ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
+        let resolver = Resolver::start(ring.waker(), |_| Vec::new()).expect("a thread");
+        let mut peers = Peers::new(BTreeMap::new(), resolver);
+        peers.lanes.extend([connected([2; 3]), connected([2; 3])]);
+        assert_eq!(peers.deadline(), None);
+        for (peer, lost_at) in [(0, BEGIN.after(MINUTE)), (1, BEGIN.after(DIAL_TIMEOUT))] {
+            peers.link(LaneId { peer, lane: 1 }).on_lost(lost_at, None);
+            assert_eq!(peers.deadline(), Some(lost_at));
         }
     }
 
