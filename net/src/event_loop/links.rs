@@ -6,7 +6,8 @@ use ringwood_core::shard::{Event, Input, Outgoing};
 
 use super::{EventLoop, Job};
 use crate::ring::{IoError, Outcome, Socket};
-use crate::transport::peers::{LANES, LaneChange, LaneId, Loss};
+use crate::transport::link::Loss;
+use crate::transport::peers::{LANES, LaneChange, LaneId};
 
 impl EventLoop {
     pub(super) fn dial_due(&mut self, now: Nanos) {
