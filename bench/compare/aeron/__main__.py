@@ -2,7 +2,7 @@
 
 Aeron runs twice: syncing each write of its log, as Ringwood always does, and by default, which syncs none.
 Its JVMs are warmed. Each system runs with its defaults, and at its best: Ringwood with `--spin always`, and Aeron with
-the threads and the idle strategy that do best in a trial of each load. They take turns. Needs Java 17 and Maven.
+the threads and the idle strategy that do best in a trial of each load. They take turns. Needs Java 25 and Maven.
 """
 
 import argparse

@@ -2,7 +2,7 @@
 
 Kafka runs by default, which syncs no write, and with flush.messages=1. Each load is made by
 `ringwood bench --kafka` and by Kafka's own tools. It first runs on Kafka until its figures are level, and then
-the systems take turns. Needs Java 17, and the libraries that .ci/build-kafka-clients fetches.
+the systems take turns. Needs Java 25, and the libraries that .ci/build-kafka-clients fetches.
 """
 
 import argparse

@@ -23,7 +23,7 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
 /// Starts a node whose clock is behind by as many days as the file `days-behind` has bytes.
 fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = fleet.dir("clocks.so");
-    let flags = ["-shared", "-fPIC", "-xc", "-", "-o"];
+    let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
     skip_journal_fill(&fleet.dir(name));
     let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));

@@ -205,7 +205,7 @@ fn doctor_sees_the_limits_that_serve_gets_and_accepts_a_new_directory() {
 fn no_limit_on_locked_memory_stops_a_node_and_too_much_memory_gets_a_warning() {
     let home = tempdir();
     let (library, log) = (home.path().join("rings.so"), home.path().join("log"));
-    let mut compile = command("cc", "-shared -fPIC -x c - -o");
+    let mut compile = command("cc", "-std=gnu23 -shared -fPIC -x c - -o");
     succeed(compile.arg(&library), include_str!("rings.c"));
     // In a user namespace, CAP_IPC_LOCK is set and has no effect.
     let limited = |rings: &str, args: &str| {

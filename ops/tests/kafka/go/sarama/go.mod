@@ -1,7 +1,8 @@
 module ringwood/sarama
 
-go 1.26.0
+go 1.27.0
 
+// An old release on purpose: it commits with OffsetCommit v1.
 require github.com/Shopify/sarama v1.23.1
 
 require (

@@ -21,7 +21,7 @@ func (printer) Cleanup(sarama.ConsumerGroupSession) error { return nil }
 
 // ConsumeClaim ends the session when it returns, which commits the marked offsets.
 func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
-	for count := 0; count < 10; count++ {
+	for range 10 {
 		message := <-claim.Messages()
 		fmt.Printf("%d %s\n", message.Offset, message.Value)
 		session.MarkMessage(message, "")
@@ -40,7 +40,7 @@ func main() {
 
 	producer, err := sarama.NewSyncProducer(brokers, config)
 	ok(err)
-	for number := 0; number < 10; number++ {
+	for number := range 10 {
 		value := sarama.StringEncoder(strconv.Itoa(number))
 		_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: name, Value: value})
 		ok(err)
