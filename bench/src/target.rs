@@ -35,7 +35,6 @@ impl ClusterTarget {
     ///
     /// The future is boxed so that this crate compiles the load loop. The binary is not optimised.
     #[doc(hidden)]
-    #[must_use]
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,
@@ -45,7 +44,6 @@ impl ClusterTarget {
 
     /// As `run`, until `control` stops it. The records are owed to the readers of `ledgers`.
     #[doc(hidden)]
-    #[must_use]
     pub fn run_under<'a>(
         &'a self,
         plan: &'a Plan,

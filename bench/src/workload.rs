@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use ringwood_core::id::Nanos;
 use ringwood_core::limits::RECORD_SIZE_MAX;
 use ringwood_net::client::Outcome;

@@ -5,7 +5,7 @@ mod udp;
 use std::{fmt, io};
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use ringwood_core::gossip::sim::{Cluster, Network, Stall, Totals, VirtualNetwork};
 use ringwood_core::gossip::{PERIOD, State};
 use ringwood_core::id::Nanos;

@@ -223,7 +223,7 @@ pub(super) fn read(batches: Bytes, next: &mut u64) -> io::Result<Fetched> {
 #[cfg(test)]
 mod tests {
     use rand_chacha::ChaCha8Rng;
-    use rand_chacha::rand_core::{RngCore, SeedableRng};
+    use rand_chacha::rand_core::{Rng, SeedableRng};
 
     use super::*;
 

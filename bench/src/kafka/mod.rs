@@ -80,7 +80,6 @@ impl KafkaTarget {
     }
 
     /// As `ClusterTarget::run_under`.
-    #[must_use]
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::batch::{Builder, Compression};
 use crate::payload::Payload;

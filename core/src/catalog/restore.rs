@@ -73,7 +73,7 @@ impl Catalog {
                 let log = Log {
                     name: old.name.clone(),
                     retention: old.retention,
-                    wanted: Some(wanted as u8).filter(|_| !old.is_kept()),
+                    wanted: (!old.is_kept()).then_some(wanted as u8),
                     has_spare: old.has_spare,
                     granularity: old.granularity,
                     settings: old.settings.clone(),

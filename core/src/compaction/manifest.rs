@@ -130,8 +130,8 @@ impl Manifest {
             ..*first
         };
         if self.chunk_count == index_count_max as u64 * self.stride {
-            let pairs = self.index.chunks_exact(2);
-            self.index = pairs.map(|it| merge(&it[0], &it[1])).collect();
+            let (pairs, _) = self.index.as_chunks();
+            self.index = pairs.iter().map(|[first, second]| merge(first, second)).collect();
             self.stride *= 2;
         }
         match self.index.last_mut() {

@@ -137,7 +137,7 @@ mod tests {
         let all = [3, 4, 9, 200].map(|offset| {
             let mut message = Message::new(vec![7; offset as usize - 3]).with_key("k");
             message.headers = vec![("name".into(), None); offset as usize % 3];
-            message.timestamp = Some(-5).filter(|_| offset > 3);
+            message.timestamp = (offset > 3).then_some(-5);
             StoredMessage { offset, term: 2, message }
         });
         let mut chunk = Chunk::new(None, 3);

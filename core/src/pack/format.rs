@@ -85,7 +85,7 @@ pub fn is_whole(start: &[u8]) -> bool {
 /// The entries in the first valid copy of the header.
 #[must_use]
 pub fn decode(start: &[u8]) -> Option<Vec<Entry>> {
-    let mut copies = start.chunks_exact(HEADER_SIZE).take(2);
+    let mut copies = start.as_chunks::<HEADER_SIZE>().0.iter().take(2);
     copies.find_map(|header| {
         let mut rest = header.strip_prefix(MAGIC)?;
         let is_valid = rest.get_u32_le() == crc32c(rest) && rest.get_u32_le() == VERSION;

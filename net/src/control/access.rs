@@ -91,7 +91,7 @@ impl Control {
 
     /// Keeps asking all nodes for a catalog with this revision.
     async fn pull_revision(&self, needed: u64) {
-        for attempt in 0_u64.. {
+        for attempt in 0..=u64::MAX {
             sleep(FOLLOW_WAIT).await;
             let (sender, mut sources) = tokio::sync::mpsc::unbounded_channel();
             let on_answer = move |_, answer: io::Result<(String, Option<u64>)>| {

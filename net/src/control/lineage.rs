@@ -214,7 +214,7 @@ impl Control {
 
     async fn keep_asking(&self) {
         let (unconfirmed, mut era) = (&self.lineage.unconfirmed, 0);
-        for turn in self.me().0 as u32 as usize.. {
+        for turn in self.me().0 as u32 as usize..=usize::MAX {
             self.until(|| {
                 let catalog = self.catalog();
                 !catalog.is_detached() && (catalog.era() > 0 || !unconfirmed.borrow().is_empty())

@@ -26,11 +26,8 @@ pub(crate) const fn round_up(size: usize, unit: usize) -> usize {
 
 pub(crate) fn all_zero(bytes: &[u8]) -> bool {
     // Compare 16 bytes at a time, because recovery scans whole files of zeros.
-    let (head, words) = bytes.split_at(bytes.len() % 16);
-    head.iter().all(|byte| *byte == 0)
-        && words
-            .chunks_exact(16)
-            .all(|word| u128::from_le_bytes(word.try_into().expect("chunks of sixteen bytes")) == 0)
+    let (head, words) = bytes.as_rchunks();
+    head.iter().all(|byte| *byte == 0) && words.iter().all(|word| u128::from_le_bytes(*word) == 0)
 }
 
 /// Zeros up to the next multiple of `unit`, counted from the buffer's start.

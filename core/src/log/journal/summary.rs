@@ -201,7 +201,7 @@ impl Summary {
         if count > END_COUNT_MAX || size != round_up(end, ITEM_ALIGN) || !is_zero {
             return Err(ItemError::Contradiction);
         }
-        let ends = bytes[ENDS_AT..end].chunks_exact(END_SIZE);
+        let ends = bytes[ENDS_AT..end].as_chunks::<END_SIZE>().0.iter();
         let ends: Vec<End> = ends
             .map(|end| End {
                 group: GroupId(u32_at(end, 0)),

@@ -96,12 +96,12 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Vec<LostRange>, ItemError> {
     {
         return Err(ItemError::Contradiction);
     }
-    let lost_ranges = bytes[RANGES_AT..end].chunks_exact(RANGE_SIZE);
+    let lost_ranges = bytes[RANGES_AT..end].as_chunks::<RANGE_SIZE>().0.iter();
     let is_in_range = lost_ranges.clone().all(|lost_range| u32_at(lost_range, 20) <= 1);
     if !is_in_range || !is_zero(ITEM_HEADER_SIZE + 4) || !all_zero(&bytes[end..]) {
         return Err(ItemError::Contradiction);
     }
-    let lost_range = |lost_range: &[u8]| LostRange {
+    let lost_range = |lost_range: &[u8; RANGE_SIZE]| LostRange {
         from: Lsn(u64_at(lost_range, 0)),
         to: Lsn(u64_at(lost_range, 8)),
         taken: u32_at(lost_range, 16),

@@ -170,7 +170,7 @@ impl SegmentFooter {
         }
         let (points, rest) = bytes[POINTS_AT..].split_at(point_count * POINT_SIZE);
         let is_zero = all_zero(&bytes[POINT_COUNT_AT + 4..POINTS_AT]) && all_zero(rest);
-        for bytes in points.chunks_exact(POINT_SIZE) {
+        for bytes in points.as_chunks::<POINT_SIZE>().0 {
             let back = u64::from(u32_at(bytes, 20));
             footer.points.push(SegmentPoint {
                 index: Index(u64_at(bytes, 0)),

@@ -149,7 +149,7 @@ impl ExtentMap {
             extents: Vec::with_capacity(count),
         };
         let is_here = [map.position, map.position + bytes.len() as u64].contains(&at);
-        let mut extents = bytes[EXTENTS_AT..].chunks_exact(EXTENT_SIZE).take(count);
+        let mut extents = bytes[EXTENTS_AT..].as_chunks::<EXTENT_SIZE>().0.iter().take(count);
         let is_valid = is_here
             && checksum(bytes) == u32_at(bytes, SUM_AT)
             && extents.all(|it| map.push(u32_at(it, 0).into(), u32_at(it, 4).into()));

@@ -239,7 +239,7 @@ impl SegmentState {
         if table.len() - size >= SECTOR_SIZE || !all_zero(&table[size..]) {
             return Err(SegmentError::Reserved);
         }
-        let voters = voters.chunks_exact(VOTER_SIZE);
+        let voters = voters.as_chunks::<VOTER_SIZE>().0.iter();
         Ok(Self { voters: voters.map(|id| NodeId(u64_at(id, 0))).collect(), producers })
     }
 

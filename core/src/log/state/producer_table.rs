@@ -402,7 +402,7 @@ fn decode_window(
     term: Term,
 ) -> Result<(), ItemError> {
     let mut next = producer.next.0;
-    for (position, bytes) in bytes.chunks_exact(WINDOW_ENTRY_SIZE).enumerate().rev() {
+    for (position, bytes) in bytes.as_chunks::<WINDOW_ENTRY_SIZE>().0.iter().enumerate().rev() {
         let record_count = u32_at(bytes, 8);
         if record_count == 0 || record_count as usize > APPEND_RECORD_COUNT_MAX {
             return Err(ItemError::Contradiction);

@@ -285,7 +285,7 @@ impl World {
             greeted_at: stamp.now,
         };
         it.greeted_at[node] = Some(stamp.now);
-        let stamp = Some(stamp).filter(|_| !it.is_unguarded);
+        let stamp = (!it.is_unguarded).then_some(stamp);
         let write = Write {
             client,
             id: request.id,

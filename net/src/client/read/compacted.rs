@@ -201,7 +201,7 @@ impl Logs for Compacted {
         };
         let page = self.client.read_stored(self.kept, request).await.map_err(failed)?;
         let page = self.client.complete(page).await.map_err(failed)?;
-        *lock(&self.kept_end) = Some(page.bounds.end).filter(|_| !self.borrows);
+        *lock(&self.kept_end) = (!self.borrows).then_some(page.bounds.end);
         Append::of_parts(page.parts().map_err(failed)?.to_vec()).ok_or(Error::Malformed)
     }
 

@@ -58,7 +58,7 @@ impl Ring {
     pub(in crate::ring) fn slot_of(&mut self, file: &File) -> Option<u16> {
         let table = &self.polled.files;
         if let Some(at) = table.find(|slot| slot.file.as_ref().is_some_and(|it| it.is(file))) {
-            return Some(at).filter(|_| !table.0[usize::from(at)].is_updating);
+            return (!table.0[usize::from(at)].is_updating).then_some(at);
         }
         if !self.polled.refused.contains(&REGISTERED_FILES) {
             let free = table.find(|slot| slot.file.is_none() && !slot.is_updating)?;

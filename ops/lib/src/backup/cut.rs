@@ -103,7 +103,7 @@ pub(super) async fn cut_all(client: &Client, excluded: &Excluded) -> Result<Opti
     if latest_groups != groups {
         return Ok(None);
     }
-    let coordinator = Some(&coordinator).filter(|_| !excluded.has(KAFKA_GROUPS_LOG));
+    let coordinator = (!excluded.has(KAFKA_GROUPS_LOG)).then_some(&coordinator);
     let cuts = ask(client, &logs, async |group, log| {
         let early = early.get(&group).cloned().unwrap_or_default();
         match finish(client, group, log, early, coordinator).await {

@@ -128,7 +128,7 @@ fn translate(mut rest: &str) -> String {
                 ["[^]", "[^", "[]", "["].iter().find(|it| rest.starts_with(**it)).map(|it| it.len())
             }
             '{' if !in_class => through("}").filter(|end| is_count(&rest[1..end - 1])),
-            '-' if in_class => Some(1).filter(|_| can_start_range),
+            '-' if in_class => can_start_range.then_some(1),
             '&' | '~' => None,
             _ => Some(first.len_utf8()),
         };

@@ -35,7 +35,7 @@ fn a_monitor_that_reads_every_record_has_the_offsets_of_the_coordinator() {
             match random.u8(..12) {
                 0 => drop(rig.groups.delete(&rig.group, now)),
                 1 => drop(rig.groups.delete_offsets(&rig.group, &[Partition::new(&topic, 1)], now)),
-                2 => rig.deleted_log = Some(log).filter(|_| random.bool()),
+                2 => rig.deleted_log = random.bool().then_some(log),
                 3 => rig.pass(random.u64(..5)),
                 4 => rig.fail_over(),
                 5..8 => rig.write_all(),

@@ -103,7 +103,7 @@ impl Connection<'_> {
             let (header, mut body) = request::decode_header(bytes.clone())
                 .map_or_else(|cause| self.refuse(&cause), Some)?;
             // The records of a Produce request must not outlast their append.
-            let bytes = Some(bytes).filter(|_| header.key != ApiKey::Produce);
+            let bytes = (header.key != ApiKey::Produce).then_some(bytes);
             if is_token && header.key != ApiKey::SaslAuthenticate {
                 login.report("it sent another request during its login");
                 return None;

@@ -91,7 +91,7 @@ mod tests {
         let cached = Arc::new(Cached::default());
         let computing = Arc::clone(&cached);
         tokio::spawn(async move {
-            for count in 1.. {
+            for count in 1..=u32::MAX {
                 computing.wanted().await;
                 tokio::task::yield_now().await;
                 computing.set(count, LONG);

@@ -260,7 +260,7 @@ impl Draft {
             }
             Resolution::Log { cut: Some((epoch, end)), .. } if partition.next > end => {
                 let entry = self.close(number);
-                entry.divergence = Some((epoch, end)).filter(|_| entry.records.len() == 0);
+                entry.divergence = (entry.records.len() == 0).then_some((epoch, end));
             }
             Resolution::Log { is_lasting, .. } => {
                 // A long poll learns of a trim late, so it speaks only for the offset at which it waits.
@@ -285,7 +285,7 @@ impl Draft {
     /// Records that were added earlier are still delivered.
     pub(super) fn fail(&mut self, number: usize, code: Code) {
         let entry = self.close(number);
-        entry.error = Some(code).filter(|_| entry.records.len() == 0);
+        entry.error = (entry.records.len() == 0).then_some(code);
     }
 
     pub(super) fn pause(&mut self, now: Instant, number: usize) {
