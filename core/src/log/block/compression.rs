@@ -70,3 +70,27 @@ pub(super) fn snappy_blocks(bytes: &[u8]) -> Result<Vec<&[u8]>, BatchError> {
     }
     Ok(blocks)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released versions have stored each of these frames, so an update of `lz4_flex` must not refuse one.
+    #[test]
+    fn irregular_lz4_frames_stay_readable() {
+        let (independent, linked) =
+            (b"\x04\x22\x4d\x18\x60\x40\x82", b"\x04\x22\x4d\x18\x40\x40\xc0");
+        let (block, empty_block, end) = (b"\x03\0\0\x80abc", b"\0\0\0\x80", &[0; 4]);
+        let frames: [(&str, &[&[u8]]); 6] = [
+            ("no end mark", &[independent, block]),
+            ("half an end mark", &[independent, block, &end[..2]]),
+            ("an empty last block", &[independent, block, empty_block, end]),
+            ("bytes after the frame", &[independent, block, end, b"x"]),
+            ("linked blocks", &[linked, block, end]),
+            ("the legacy format", &[b"\x02\x21\x4c\x18\x04\0\0\0\x30abc"]),
+        ];
+        for (irregularity, pieces) in frames {
+            assert_eq!(decompress(3, &pieces.concat(), 100), Ok(b"abc".into()), "{irregularity}");
+        }
+    }
+}
