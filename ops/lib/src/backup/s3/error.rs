@@ -1,7 +1,7 @@
 //! Finds the cause of a failed request. `object_store` has the status and the body only as text.
 
 use object_store::Error;
-use object_store::client::HttpError;
+use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::cli::exit::Exit;
 
@@ -41,6 +41,12 @@ impl Cause {
 pub(super) fn generic(cause: impl ToString) -> Error {
     let (store, source) = ("S3", cause.to_string().into());
     Error::Generic { store, source }
+}
+
+/// Whether the request could not be built or signed.
+pub(super) fn is_invalid_request(error: &Error) -> bool {
+    let mut errors = chain(error).filter_map(|it| it.downcast_ref::<HttpError>());
+    errors.any(|it| it.kind() == HttpErrorKind::InvalidRequest)
 }
 
 /// Whether the same request may succeed later.

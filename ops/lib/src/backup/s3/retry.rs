@@ -10,7 +10,7 @@ use std::time::Duration;
 use object_store::Error;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::{generic, is_transient};
+use super::error::{generic, is_invalid_request, is_transient};
 use crate::cli::panics;
 
 /// Bytes per second of one request on the slowest link that is supported.
@@ -49,7 +49,7 @@ impl Retry {
         let (mut pause, mut failed_at) = (PAUSE_MIN, None);
         loop {
             let started = Instant::now();
-            match timeout(limit, without_panic(request())).await {
+            match timeout(limit, report_invalid(request())).await {
                 Ok(Ok(result)) => {
                     let mut first_limit = first_limit();
                     *first_limit = first_limit.max(2 * started.elapsed());
@@ -73,16 +73,16 @@ impl Retry {
     }
 }
 
-/// `object_store` panics at an invalid URL or header. It also builds those from servers' answers, which cannot be
-/// checked beforehand.
-async fn without_panic<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+/// Gives one permanent error for an invalid URL or header. `object_store` reports some of those, and panics at others.
+/// It also builds them from servers' answers, which cannot be checked beforehand.
+async fn report_invalid<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let cause = "the address or the credentials do not make a valid HTTP request";
     let mut request = std::pin::pin!(request);
     let guarded = std::future::poll_fn(|cx| {
         let poll = AssertUnwindSafe(|| request.as_mut().poll(cx));
         panics::expected(|| catch_unwind(poll)).unwrap_or_else(|_| Err(generic(cause)).into())
     });
-    guarded.await
+    guarded.await.map_err(|error| if is_invalid_request(&error) { generic(cause) } else { error })
 }
 
 #[cfg(test)]
