@@ -16,10 +16,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
-    FopenFlags, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner,
     RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use ringwood_testing::file_system::unmount;
 
@@ -299,21 +299,12 @@ impl Filesystem for Handler {
         &self,
         _: &Request,
         at: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let truncate = size.map_or(Ok(()), |size| self.truncate(at, size));
+        let truncate = changes.size.map_or(Ok(()), |size| self.truncate(at, size));
         let found = truncate.and_then(|()| self.stat(at));
         reply_with!(reply, found, |found| reply.attr(&TTL, &found));
     }
@@ -323,8 +314,10 @@ impl Filesystem for Handler {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let made = self.child(parent, name);
@@ -354,6 +347,7 @@ impl Filesystem for Handler {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let renamed = (|| {
@@ -363,7 +357,7 @@ impl Filesystem for Handler {
         reply_with!(reply, renamed, |()| reply.ok());
     }
 
-    fn open(&self, _: &Request, at: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, at: INodeNo, _: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         reply_with!(reply, self.open_file(at), |handle| reply.opened(handle, DIRECT));
     }
 
@@ -372,13 +366,16 @@ impl Filesystem for Handler {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        _flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let made = self.child(parent, name);
-        let made = made.and_then(|path| self.create_file(path, mode));
+        let made = made.and_then(|path| self.create_file(path, mode.bits().into()));
         reply_with!(reply, made, |(made, handle)| reply.created(
             &TTL,
             &made,

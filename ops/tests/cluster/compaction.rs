@@ -93,7 +93,7 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     let large = "x".repeat((1 << 20) - 14);
     for (offset, key) in (0..).zip(["a", "", "b", "a", "c", "b", "d", "d"]) {
         let mut message = Message::new(offset.to_string()).with_timestamp(1000 * offset);
-        message.key = Some(key.into()).filter(|_| !key.is_empty());
+        message.key = (!key.is_empty()).then(|| key.into());
         match offset {
             3 => message = message.with_header("name", "value"),
             4 => message.value = Some(large.clone().into()),

@@ -17,7 +17,7 @@ fn lines() -> Vec<u8> {
     let line = |number: usize| {
         let filler = (0..900 + number % 200).map(move |at| b'a' + ((at * 7 + number) % 26) as u8);
         let number = format!("{number} ").into_bytes();
-        number.into_iter().chain(filler).chain([b'\n'])
+        number.into_iter().chain(filler).chain(*b"\n")
     };
     (0..LINE_COUNT).flat_map(line).collect()
 }
