@@ -16,7 +16,7 @@ use super::Broker;
 use crate::api::{configs, metadata, offsets, offsets_topic, replicas, topics, users};
 use crate::coordinator::transaction::new_producer_id;
 use crate::security::access::User;
-use crate::wire::request::{Header, Query, STREAMS_HEARTBEAT, versions};
+use crate::wire::request::{Header, Query, versions};
 use crate::wire::{Code, Frame, encode, legacy, text};
 
 /// Whether a request is abandoned once its client has disconnected. Clients do that when a request
@@ -59,7 +59,6 @@ pub(super) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
             return encode(&header, response);
         }
     }
-    response.api_keys.push(ApiVersion::default().with_api_key(STREAMS_HEARTBEAT));
     encode(&header, response)
 }
 

@@ -26,8 +26,9 @@ pub(crate) const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::OffsetDelete, 0, 0),
     (ApiKey::ConsumerGroupHeartbeat, 0, 1),
     (ApiKey::ConsumerGroupDescribe, 0, 1),
-    // A client sends only what is listed, and the server log could not name it otherwise.
+    // These are refused. A client sends only what is listed, and the server log could not name them otherwise.
     (ApiKey::ShareGroupHeartbeat, 1, 1),
+    (ApiKey::StreamsGroupHeartbeat, 0, 0),
 ];
 
 /// The generation of a client that is not a member.
@@ -159,7 +160,7 @@ pub(crate) fn decode(key: ApiKey, r: &mut Reader) -> Option<Request> {
             names: r.array(Reader::string)?,
             wants_operations: r.bool()?,
         },
-        ApiKey::ShareGroupHeartbeat => Request::OtherHeartbeat,
+        ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat => Request::OtherHeartbeat,
         _ => return None,
     })
 }

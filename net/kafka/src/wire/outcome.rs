@@ -94,6 +94,7 @@ responses! {
     SaslAuthenticateResponse: error_code;
     SaslHandshakeResponse: error_code;
     ShareGroupHeartbeatResponse: error_code;
+    StreamsGroupHeartbeatResponse: error_code;
     SyncGroupResponse: error_code;
     TxnOffsetCommitResponse: topics.partitions.error_code;
     WriteTxnMarkersResponse: markers.topics.partitions.error_code;

@@ -44,11 +44,6 @@ const VERSIONS: &[(ApiKey, i16, i16)] = &[
     (ApiKey::SaslAuthenticate, 0, 2),
 ];
 
-/// The protocol crate lacks StreamsGroupHeartbeat. It is only refused, so its version 0 passes for that of
-/// ShareGroupHeartbeat, which no release has.
-pub(crate) const STREAMS_HEARTBEAT: i16 = 88;
-pub(crate) const STREAMS_VERSION: i16 = 0;
-
 pub(crate) fn versions() -> impl Iterator<Item = (ApiKey, i16, i16)> {
     let all = [VERSIONS, access::VERSIONS, group::VERSIONS, transaction::VERSIONS];
     all.into_iter().flatten().copied()
@@ -263,10 +258,6 @@ pub(crate) fn decode_header(bytes: Bytes) -> Result<(Header, Reader), String> {
     let mut r = Reader::new(bytes);
     let mut fields = || Some((r.i16()?, r.i16()?, r.i32()?, r.string()?));
     let (key, version, correlation, client) = fields().ok_or("it is not a Kafka request")?;
-    if (key, version) == (STREAMS_HEARTBEAT, STREAMS_VERSION) {
-        let key = ApiKey::ShareGroupHeartbeat;
-        return Ok((Header { key, version, correlation, client, error: Default::default() }, r));
-    }
     let key = ApiKey::try_from(key).map_err(|()| format!("API {key} is not supported"))?;
     let Some((_, min, max)) = versions().find(|(known, ..)| *known == key) else {
         return Err(format!("{key:?} is not supported"));

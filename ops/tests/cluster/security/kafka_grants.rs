@@ -254,10 +254,9 @@ fn every_request_checks_the_grants_of_the_moment() {
         ApiKey::ExpireDelegationToken,
         ApiKey::DescribeDelegationToken,
         ApiKey::ShareGroupHeartbeat,
+        ApiKey::StreamsGroupHeartbeat,
     ];
     roles.checked.extend(open.map(|key| key as i16));
-    // StreamsGroupHeartbeat is always refused too.
-    roles.checked.push(88);
     let mut admin = connect("admin");
     for api in admin.call(3, &ApiVersionsRequest::default()).api_keys {
         assert!(roles.checked.contains(&api.api_key), "API {} has no rule here", api.api_key);

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use bytes::BufMut;
 use kafka_protocol::messages::consumer_group_describe_response::{
     self as describe, DescribedGroup,
 };
 use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use kafka_protocol::messages::{
-    ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatResponse, ShareGroupHeartbeatResponse,
+    ApiKey, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatResponse,
+    ShareGroupHeartbeatResponse, StreamsGroupHeartbeatResponse,
 };
 use ringwood_core::topology::Level;
 use ringwood_net::clock;
@@ -23,8 +23,8 @@ use crate::coordinator::consumer::{Answer, Consumers, Sender, Topics};
 use crate::coordinator::table::Groups;
 use crate::security::access::{Operation, User};
 use crate::wire::consumer::{Heartbeat, JOIN, PARK, Part};
-use crate::wire::request::{Header, STREAMS_VERSION};
-use crate::wire::{Code, Error, Frame, encode, frame, status, text};
+use crate::wire::request::Header;
+use crate::wire::{Code, Error, Frame, encode, status, text};
 
 impl Coordinator {
     fn subscribable(&self) -> Ref<'_, Topics> {
@@ -193,28 +193,20 @@ impl Coordinator {
 
     /// Answers as a Kafka broker does on which these groups are turned off.
     pub(super) fn refuse_group_type(&self, header: &Header, peer: IpAddr) -> Option<Frame> {
-        let cause = match header.version {
-            STREAMS_VERSION => "Ringwood has no streams groups; set group.protocol=classic",
-            _ => "Ringwood has no share groups; use a consumer group",
+        let refuse = |cause| {
+            self.log.report(peer, &format!("refused a request: {cause}"));
+            self.counters.refused_heartbeats.fetch_add(1, Ordering::Relaxed);
+            Some(text(cause))
         };
-        self.log.report(peer, &format!("refused a request: {cause}"));
-        self.counters.refused_heartbeats.fetch_add(1, Ordering::Relaxed);
         let code = Code::UnsupportedVersion.code();
-        if header.version != STREAMS_VERSION {
+        if header.key == ApiKey::StreamsGroupHeartbeat {
+            let message = refuse("Ringwood has no streams groups; set group.protocol=classic");
+            let response = StreamsGroupHeartbeatResponse::default().with_error_code(code);
+            encode(header, response.with_error_message(message))
+        } else {
+            let message = refuse("Ringwood has no share groups; use a consumer group");
             let response = ShareGroupHeartbeatResponse::default().with_error_code(code);
-            return encode(header, response.with_error_message(Some(text(cause))));
+            encode(header, response.with_error_message(message))
         }
-        frame(header, cause.len(), |out| {
-            out.put_i32(0);
-            out.put_i16(code);
-            out.put_u8(cause.len() as u8 + 1);
-            out.put_slice(cause.as_bytes());
-            // An empty member id and four numbers; an empty status and three null lists of tasks; an
-            // epoch, a null list of endpoints and no tagged fields.
-            for (byte, count) in [(1, 1), (0, 16), (1, 1), (0, 3), (0, 6)] {
-                out.put_bytes(byte, count);
-            }
-            Some(())
-        })
     }
 }

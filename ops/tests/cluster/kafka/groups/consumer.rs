@@ -3,7 +3,7 @@
 use std::io::{BufReader, Write};
 use std::process::Stdio;
 
-use kafka_protocol::messages::ShareGroupHeartbeatRequest;
+use kafka_protocol::messages::{ShareGroupHeartbeatRequest, StreamsGroupHeartbeatRequest};
 use ringwood_testing::http::{get_json, scrape};
 use ringwood_testing::kafka::member::join;
 use ringwood_testing::{Served, next_line};
@@ -120,12 +120,10 @@ fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
     fleet.await_health();
     let raw = &mut Member::new(Raw::connect(&broker), "g", None).raw;
     let share = raw.call(1, &ShareGroupHeartbeatRequest::default());
-    for code in [raw.call(1, &join("m")).error_code, share.error_code] {
+    let streams = raw.call(0, &StreamsGroupHeartbeatRequest::default());
+    for code in [raw.call(1, &join("m")).error_code, share.error_code, streams.error_code] {
         assert_eq!(result(code), Err(Code::UnsupportedVersion));
     }
-    // The header of a StreamsGroupHeartbeat.
-    let mut streams = Raw::connect(&broker);
-    streams.write(b"\0\0\0\x0b\0\x58\0\0\0\0\0\x01\0\0\0");
     for cause in ["needs feature level 3", "no share groups", "no streams groups"] {
         eventually(cause, || std::fs::read_to_string(&log).unwrap().contains(cause));
     }

@@ -261,7 +261,7 @@ fn assert_ringwood_gives(set_count: usize, expected: &Results) {
     assert!(wrong.is_empty(), "{wrong}");
 
     // These come before the login, or are always refused.
-    let exempt = ["ApiVersions", "Sasl", "DelegationToken", "ShareGroup"];
+    let exempt = ["ApiVersions", "Sasl", "DelegationToken", "ShareGroup", "StreamsGroup"];
     let apis = connect("admin").call(3, &new!(ApiVersionsRequest)).api_keys;
     for key in apis.iter().flat_map(|it| ApiKey::try_from(it.api_key)) {
         let name = format!("{key:?}");
