@@ -29,7 +29,7 @@ stage_good() { step sleep 0.5; }
 stage_interrupted() { kill -TERM $$; sleep 20; echo unreachable; }
 stage_busy_a() { step sh -c 'ulimit -t 2; while :; do :; done' || true; }
 stage_busy_b() { step flock --nonblock --conflict-exit-code 0 "$NODES_LOCK" false; }
-stage_tests() { step .ci/test-program "$target/deps/sample"; }
+stage_tests() { step .ci/test-program "$target/build/sample/out/sample"; }
 run_stages "$0" "$@"
 """
 
@@ -68,9 +68,9 @@ class Stages(Sandbox):
 
     def check_tests(self, arguments, code, results, **env):
         """Returns the tests that have run, and the output."""
-        program = self.home / "deps/sample"
+        program = self.home / "build/sample/out/sample"
         if not program.exists():
-            program.parent.mkdir()
+            program.parent.mkdir(parents=True)
             subprocess.run(["rustc", "--test", "-o", program, "-"], input=SAMPLE, text=True, check=True)
         output = self.check(arguments, code, results, MORE="tests", RUST_TEST_NOCAPTURE="1", RUST_BACKTRACE="0", **env)
         # The summary repeats the lines after a panic, which can be those of another test.

@@ -265,9 +265,9 @@ fn a_seed_replays_in_another_process() {
 #[test]
 #[ignore = "one build writes SIM_SUMS_TO, the other reads SIM_SUMS_FROM"]
 fn a_seed_replays_in_another_build() {
-    // The program is in target/PROFILE/deps.
+    // The program is in target/PROFILE/build/PACKAGE/HASH/out.
     let program = std::env::current_exe().unwrap();
-    let profile = program.iter().nth_back(2).unwrap().to_str().unwrap();
+    let profile = program.iter().nth_back(5).unwrap().to_str().unwrap();
     if let Some(path) = std::env::var_os("SIM_SUMS_TO") {
         std::fs::write(path, format!("{profile}\n{}", sums())).expect("the file is writable");
     } else {

@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 
 use tempfile::TempDir;
 
-/// The folder of the build profile, such as `target/debug`. Tests run from `deps` below it.
+/// The folder of the build profile, such as `target/debug`. Tests run from `build/PACKAGE/HASH/out` below it.
 fn profile_dir() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    test.ancestors().nth(2).unwrap().into()
+    let build = test.ancestors().nth(4).filter(|it| it.ends_with("build"));
+    build.and_then(|it| it.parent()).expect("Cargo's layout of the build folder").into()
 }
 
 /// The binary under test. Cargo builds it only for the tests of `ops`.
