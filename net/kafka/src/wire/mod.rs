@@ -86,7 +86,7 @@ pub(crate) fn encode_small(
 }
 
 /// `size` is the expected size of the body.
-pub(crate) fn frame(
+fn frame(
     header: &request::Header,
     size: usize,
     body: impl FnOnce(&mut Frame) -> Option<()>,
