@@ -75,7 +75,7 @@ pub(super) fn snappy_blocks(bytes: &[u8]) -> Result<Vec<&[u8]>, BatchError> {
 mod tests {
     use super::*;
 
-    /// Released versions have stored each of these frames, so an update of `lz4_flex` must not refuse one.
+    /// Release 0.1.2 could store frames like these, so an update of `lz4_flex` must not refuse one.
     #[test]
     fn irregular_lz4_frames_stay_readable() {
         let (independent, linked) =

@@ -105,11 +105,8 @@ impl<'a> Votes<'a> {
 
     /// Each hard state as an item, with its offset in the flush.
     pub(crate) fn votes(&self) -> impl Iterator<Item = (usize, &'a [u8])> + use<'a> {
-        self.votes
-            .as_chunks::<VOTE_SIZE>()
-            .0
-            .iter()
-            .map(|vote| (u32_at(vote, 0) as usize, &vote[16..]))
+        let (votes, _) = self.votes.as_chunks::<VOTE_SIZE>();
+        votes.iter().map(|vote| (u32_at(vote, 0) as usize, &vote[16..]))
     }
 }
 
