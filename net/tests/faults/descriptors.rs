@@ -52,6 +52,8 @@ fn segment_size(dir: &Path, group: u32) -> u64 {
 
 /// Sets the node's soft limit on open files, and returns the previous one.
 fn set_limit(nodes: &Processes, current: Option<u64>) -> Option<u64> {
+    // A start without descriptors fails.
+    nodes.wait_for_start(0);
     let process = Pid::from_child(&nodes.children[0]);
     let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
     let limit = Rlimit { current, maximum };

@@ -27,6 +27,7 @@ fn child_main() {
     let ended = match Node::builder(dir).poll(is_polled).start() {
         Ok(node) => {
             assert_eq!(node.uring().contains("polled mode: sqpoll"), is_polled);
+            eprintln!("{}", started_line(std::process::id()));
             node.wait().err().map(|error| error.to_string())
         }
         Err(error) => Some(error.to_string()),
@@ -36,6 +37,10 @@ fn child_main() {
         // The same exit code as the `ringwood` binary.
         std::process::exit(1);
     }
+}
+
+fn started_line(pid: u32) -> String {
+    format!("process {pid} has started its node")
 }
 
 pub(crate) struct Processes {
@@ -79,6 +84,12 @@ impl Processes {
 
     pub(crate) fn restart(&mut self, position: usize) {
         self.children[position] = Self::spawn(&self.dirs[position], &self.stderr[position]);
+    }
+
+    /// Waits until a node's start is complete. Its shards answer clients before that.
+    pub(crate) fn wait_for_start(&self, position: usize) {
+        let line = started_line(self.children[position].id());
+        wait_for("the node's start", || self.stderr(position).contains(&line).then_some(()));
     }
 
     /// Waits for a node to exit by itself, and returns its exit code.
