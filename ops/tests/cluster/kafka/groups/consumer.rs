@@ -84,9 +84,14 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
     let fenced = raw.call(1, &join("m").with_member_epoch(9));
     assert_eq!(result(fenced.error_code), Err(Code::FencedMemberEpoch));
     raw.call(1, &ShareGroupHeartbeatRequest::default());
+    raw.call(0, &StreamsGroupHeartbeatRequest::default());
+    for api in ["ShareGroupHeartbeat", "StreamsGroupHeartbeat"] {
+        let series = format!("kafka_requests_total{{api=\"{api}\"}}");
+        eventually(api, || scrape(&http).get(&series) == Some(&1.0));
+    }
     let metrics = scrape(&http);
     let count = |it| metrics[&format!("kafka_group_heartbeats_total{{result=\"{it}\"}}")];
-    assert_eq!(["ok", "fenced", "refused"].map(count), [2.0, 1.0, 1.0]);
+    assert_eq!(["ok", "fenced", "refused"].map(count), [2.0, 1.0, 2.0]);
     eventually("a group is rebalancing", || {
         scrape(&http).get("consumer_groups_rebalancing") == Some(&1.0)
     });
