@@ -66,6 +66,16 @@ install_cargo_tool() {
         env CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off cargo install "cargo-$1" --locked
 }
 
+# Takes a program and its least major version. It is for the programs whose Debian package is too old.
+require_version() {
+    local found
+    found=$("$1" --version 2>/dev/null) || true
+    if [[ ! $found =~ [0-9]+ ]] || ((BASH_REMATCH[0] < $2)); then
+        echo "error: install $1 $2 or later; found ${found:-none}" >&2
+        return 1
+    fi
+}
+
 # Takes PROGRAM:PACKAGE pairs and installs the Debian packages whose program is missing.
 install_missing() {
     local pair missing=() sudo=()

@@ -56,6 +56,29 @@ class Sandbox(unittest.TestCase):
         return subprocess.run(command, cwd=cwd, env=self.env | env, check=False, capture_output=True, text=True)
 
 
+class Versions(Sandbox):
+    def call_with(self, program, version, *command):
+        """`program` only prints `version`. Maven and Go fail, so that nothing is fetched."""
+        for name, body in {"mvn": "exit 9", "go": "exit 9", program: f"echo {version}"}.items():
+            (self.home / name).write_text(f"#!/bin/sh\n{body}\n")
+            (self.home / name).chmod(0o755)
+        return self.call(*command, PATH=f"{self.home}:{os.environ['PATH']}")
+
+    def test_the_java_builds_name_an_old_compiler(self):
+        for script in (".ci/build-aeron", ".ci/build-kafka-clients"):
+            done = self.call_with("javac", "javac 17.0.13", script)
+            self.assertEqual((done.returncode, done.stderr), (1, "error: install javac 25 or later; found javac 17.0.13\n"))
+
+    def test_only_the_major_version_counts(self):
+        for version, code in {"v26.0.0": 0, "v100.1.0": 0, "v25.99.0": 1, "v9.0.0": 1, "": 1}.items():
+            done = self.call_with("node", version, "bash", "-c", "source .ci/common.sh; require_version node 26")
+            self.assertEqual(done.returncode, code, version)
+
+    def test_a_missing_program_is_named(self):
+        done = self.call("bash", "-ec", "source .ci/common.sh; require_version no-such-compiler 3")
+        self.assertEqual((done.returncode, done.stderr), (1, "error: install no-such-compiler 3 or later; found none\n"))
+
+
 class Stages(Sandbox):
     def check(self, arguments, code, results, **env):
         script = self.home / "gate"
