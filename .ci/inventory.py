@@ -36,7 +36,8 @@ class Command:
         self.arguments = arguments
         self.filters: list[str] = []
         self.options: dict[str, list[str]] = {}
-        words = iter(arguments.replace("=", " ").split())
+        without_config = re.sub(r"--config=\S+", "", arguments)
+        words = iter(without_config.replace("=", " ").split())
         for word in words:
             if word in ("--test", "--bench", "--skip", "--features", "--test-threads"):
                 self.options.setdefault(word, []).append(next(words))

@@ -286,7 +286,7 @@ class Inventory(unittest.TestCase):
             Target("p", "test", "extra", True, ["bugs"]),
         ]
         needed = {
-            "": "unit",
+            "--config=profile.dev.opt-level=1": "unit",
             "--test slow -- --skip=a::": "b::x",
             "--test slow a:: -- --test-threads 1": "a::x",
             "--test slow -- --ignored": "b::long",
