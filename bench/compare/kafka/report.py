@@ -13,6 +13,9 @@ METRICS = {
 }
 COLOURS = {"ringwood": "#1a7f5a", "kafka": "#59636e", "kafka-flush": "#b1bac4"}
 
+# Above this share of the cores, a latency is mostly the wait for a core. The client needs some of them too.
+CORE_SHARE_MAX = 0.8
+
 
 @dataclass
 class Row:
@@ -44,6 +47,16 @@ def summarise(samples: list[Sample]) -> list[Row]:
                 spread = max((max(it) - min(it)) / 2 / median(it) for it in values.values())
                 rows.append(Row(metric, *key, medians, ratios, spread, key[:2] not in cold))
     return rows
+
+
+def saturation(sample: Sample, rate: int, core_count: int) -> str | None:
+    """A caution, if the servers needed most of the cores for a fixed rate. A level figure can have that fault."""
+    if sample.cpu_us_per_record is None:
+        return None
+    share = sample.cpu_us_per_record * rate / 1e6 / core_count
+    if share <= CORE_SHARE_MAX:
+        return None
+    return f"SATURATED: {sample.system}, {sample.title}: the servers took {share:.0%} of the cores; use a lower rate"
 
 
 def number(value: float | None) -> str:

@@ -1,5 +1,6 @@
 """Runs a load on one system, and measures it."""
 
+import os
 import random
 import sys
 import time
@@ -13,6 +14,7 @@ import generators
 from clusters import Cluster, Failure, Tools, device_bytes_written, drop_page_cache, run
 from generators import Topic, milliseconds, results
 from loads import LOADS, Load, Sample, payload_line
+from report import saturation
 
 # The records that a catch-up reads for each second of a measurement.
 BACKLOG_COUNT = 400_000
@@ -169,7 +171,11 @@ class Runner:
             return report["acked"] + rate * DELIVERY_WARM_UP_S, milliseconds(times, "p50")
 
         with self.topic() as topic:
-            yield self.measure("bench", f"{title}, p50", partial(work, topic), writes=True)
+            sample = self.measure("bench", f"{title}, p50", partial(work, topic), writes=True)
+            caution = saturation(sample, rate, len(os.sched_getaffinity(0)))
+            if caution and not self.is_warm_up:
+                self.cautions.append(caution)
+            yield sample
             yield Sample(self.system, "bench", f"{title}, p99", milliseconds(times, "p99"), True, None, None, None)
 
     def catch_up(self) -> Iterator[Sample]:

@@ -48,3 +48,18 @@ class Warmth(unittest.TestCase):
         loads = selected(["delivery", "small"], [1000, 20000], [1, 4])
         self.assertEqual(len({load.title for _, load in loads}), 5)
         self.assertEqual(loads[-1], ("small", LOADS["small"]))
+
+
+class Saturation(unittest.TestCase):
+    def caution(self, cpu_us_per_record, rate, core_count):
+        return report.saturation(Sample("kafka", "bench", "p50", 20, True, cpu_us_per_record, None, None), rate, core_count)
+
+    def test_a_fixed_rate_that_takes_most_of_the_cores_is_marked(self):
+        self.assertEqual(
+            self.caution(1740, 1000, 2), "SATURATED: kafka, p50: the servers took 87% of the cores; use a lower rate"
+        )
+        self.assertIsNotNone(self.caution(90, 20_000, 2))
+
+    def test_a_load_that_leaves_room_is_not_marked(self):
+        for arguments in (1280, 1000, 2), (1740, 500, 2), (1740, 1000, 4), (None, 1000, 2):
+            self.assertIsNone(self.caution(*arguments), arguments)
