@@ -286,7 +286,7 @@ class Inventory(unittest.TestCase):
             Target("p", "test", "extra", True, ["bugs"]),
         ]
         needed = {
-            "--config=profile.dev.opt-level=1": "unit",
+            "": "unit",
             "--test slow -- --skip=a::": "b::x",
             "--test slow a:: -- --test-threads 1": "a::x",
             "--test slow -- --ignored": "b::long",
@@ -298,3 +298,6 @@ class Inventory(unittest.TestCase):
             self.assertIn(f"nothing runs {test} of", problems(targets, commands)[0])
         [stale] = problems(targets, [Command(it) for it in [*needed, "--lib a::"]])
         self.assertIn("a:: selects no test", stale)
+
+    def test_a_setting_of_cargo_is_no_filter(self):
+        self.assertEqual(Command("--lib --config=profile.dev.opt-level=1 a::").filters, ["a::"])
