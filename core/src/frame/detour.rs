@@ -6,7 +6,7 @@
 use super::Lane;
 use crate::id::Nanos;
 
-/// A connection is silent after this wait for a [receipt](super::link), which takes about a second.
+/// A connection is silent after this wait for a [receipt](super::receipt), which takes about a second.
 const SILENT_AFTER: Nanos = Nanos::from_millis(2_000);
 
 /// The longest wait on a data or bulk connection. It allows for a callee that stalls for the longest election timeout.

@@ -1,13 +1,9 @@
 //! The caller's side of a connection between nodes: reads the callee's replies, and times out.
-//!
-//! TCP acknowledges only that the next hop has the bytes, and that hop may be a proxy. The callee therefore repeats
-//! its `Accept` as a *receipt*: once after the handshake, and then within about a second of any bytes that arrive.
 
 use super::assembler::{Assembler, TagPolicy};
 use super::code::RefusedReason;
-use super::detour::Accepted;
 use super::message::Message;
-use super::v2::{self, Received};
+use super::v2::{self, Receipt, Received};
 use crate::bugs::{self, Bug};
 use crate::id::{Nanos, NodeId};
 
@@ -22,10 +18,8 @@ pub struct LinkReplies {
     peer: NodeId,
     assembler: Assembler<&'static [u8]>,
     accept_by: Option<Nanos>,
-    /// A callee before 0.1.7 sends one, and so no receipts.
-    accept_count: u64,
-    /// The wait since the first send after the last receipt.
-    waited: Option<Nanos>,
+    is_accepted: bool,
+    receipt: Option<Receipt>,
     is_given_up: bool,
 }
 
@@ -38,8 +32,8 @@ impl LinkReplies {
             // The refusal may come from another cluster.
             assembler: Assembler::new(TagPolicy::Learn),
             accept_by: expect_sent_at.map(|at| at.after(ACCEPT_TIMEOUT)),
-            accept_count: 0,
-            waited: None,
+            is_accepted: false,
+            receipt: None,
             is_given_up: false,
         }
     }
@@ -56,36 +50,24 @@ impl LinkReplies {
         self.is_given_up = true;
     }
 
-    /// Call it before bytes leave, so that their receipt cannot come first.
-    #[doc(hidden)]
-    #[inline]
-    pub fn on_send(&mut self) {
-        if self.gets_receipts() {
-            self.waited.get_or_insert(Nanos(0));
-        }
-    }
-
-    /// The caller has listened for this long. Its own stalls must not count, because a receipt may be unread.
-    #[doc(hidden)]
-    pub fn on_listened(&mut self, span: Nanos) {
-        self.waited = self.waited.map(|waited| waited.after(span));
-    }
-
     /// Whether the peer has accepted the link with wire version 2.
     #[must_use]
     pub fn is_accepted(&self) -> bool {
-        self.accept_count > 0
+        self.is_accepted
     }
 
-    /// The state of the connection, once its handshake is complete.
+    /// Whether the peer sends [receipts](super::receipt), as from 0.1.7 on. The first comes with its `Accept`.
     #[doc(hidden)]
     #[must_use]
-    pub fn as_accepted(&self) -> Accepted {
-        Accepted { waited: self.waited.unwrap_or_default(), takes_detours: self.gets_receipts() }
+    pub fn gets_receipts(&self) -> bool {
+        self.receipt.is_some()
     }
 
-    fn gets_receipts(&self) -> bool {
-        self.accept_count > 1
+    /// The latest receipt. It includes all earlier ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn receipt(&self) -> Option<Receipt> {
+        self.receipt
     }
 
     /// Takes received bytes. Returns once why the link is unusable, with the peer's code if any.
@@ -103,8 +85,11 @@ impl LinkReplies {
                 Ok(Some(Received::V2(v2::Message::Accept(accept))))
                     if accept.node == self.peer.0 || bugs::is_on(Bug::UncheckedAddressee) =>
                 {
-                    (self.accept_by, self.waited) = (None, None);
-                    self.accept_count += 1;
+                    self.accept_by = None;
+                    self.is_accepted = true;
+                }
+                Ok(Some(Received::V2(v2::Message::Receipt(receipt)))) if self.is_accepted => {
+                    self.receipt = Some(receipt);
                 }
                 Ok(Some(Received::V2(_))) => {
                     break invalid(&"the peer did not confirm its node id");
@@ -141,43 +126,24 @@ mod tests {
         v2::Message::Accept(v2::Accept { node }).frame(ClusterTag::of(ClusterId(1)))
     }
 
-    fn accepted(accept_count: usize) -> LinkReplies {
-        let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));
-        assert_eq!(replies.push(&accept(2).repeat(accept_count)), None);
-        replies
-    }
-
-    const SECOND: Nanos = Nanos::from_millis(1_000);
-
-    /// Sends, and listens for a second, twice.
-    fn after_sends(replies: &mut LinkReplies) -> Accepted {
-        for _ in 0..2 {
-            replies.on_send();
-            replies.on_listened(SECOND);
-        }
-        replies.as_accepted()
+    fn receipt(size: u64) -> bytes::Bytes {
+        v2::Message::Receipt(Receipt { size, step: 1 }).frame(ClusterTag::of(ClusterId(1)))
     }
 
     #[test]
-    fn the_wait_for_a_receipt_counts_from_the_first_send() {
-        let mut replies = accepted(2);
-        for _ in 0..3 {
-            let waited = SECOND.after(SECOND);
-            assert_eq!(after_sends(&mut replies), Accepted { waited, takes_detours: true });
-            assert_eq!(replies.push(&accept(2)), None);
-        }
+    fn receipts_count_only_after_the_accept() {
+        let mut early = LinkReplies::new(NodeId(2), Some(Nanos(0)));
+        assert!(early.push(&receipt(1)).is_some());
+
+        let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));
+        assert_eq!(replies.push(&accept(2)), None);
+        assert!(replies.is_accepted() && !replies.gets_receipts());
+        assert_eq!(replies.push(&[receipt(1), receipt(2)].concat()), None);
+        assert!(replies.gets_receipts());
+        assert_eq!(replies.receipt().map(|it| it.size), Some(2));
         assert!(!replies.is_overdue(Nanos(u64::MAX)));
         replies.give_up();
         assert!(replies.is_overdue(Nanos(0)));
-    }
-
-    #[test]
-    fn an_idle_link_and_a_link_to_an_older_peer_wait_for_nothing() {
-        let mut idle = accepted(2);
-        idle.on_listened(SECOND);
-        assert_eq!(idle.as_accepted().waited, Nanos(0));
-        let older = after_sends(&mut accepted(1));
-        assert_eq!(older, Accepted { waited: Nanos(0), takes_detours: false });
     }
 
     #[test]

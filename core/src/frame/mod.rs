@@ -17,11 +17,15 @@ pub mod link;
 pub mod message;
 pub mod payload;
 pub mod peer;
+#[doc(hidden)]
+pub mod receipt;
 pub mod refusal;
 pub(crate) mod status_request;
 pub mod sum;
 #[doc(hidden)]
 pub mod v2;
+#[doc(hidden)]
+pub mod window;
 pub mod writer;
 
 use rkyv::util::AlignedVec;

@@ -78,6 +78,15 @@ pub struct Accept {
     pub node: u64,
 }
 
+/// Tells a caller how much of its connection has arrived. Wire version 7 added it.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The bytes since the start of the connection, without those of TLS.
+    pub size: u64,
+    /// The next receipt follows as soon as so many more bytes have arrived.
+    pub step: u64,
+}
+
 /// Precedes the `Welcome` to a version 2 client: the node's shards and retention settings.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -235,6 +244,7 @@ messages! {
     IntakeLimit = 78, Gate::Lane(Lane::Control), size_of::<ArchivedIntakeLimit>();
     FollowerTimes = 79, Gate::Lane(Lane::Control), size_of::<ArchivedFollowerTimes>();
     CertificateExpired = 91, Gate::Lane(Lane::Control), size_of::<ArchivedCertificateExpired>();
+    Receipt = 92, Gate::Any, size_of::<ArchivedReceipt>();
 }
 
 impl Message {
@@ -370,6 +380,7 @@ mod tests {
                 Message::CallReply(CallReply { request: 2, body: "a".into(), is_last: 1 }),
                 "6100000000000000 0200000000000000 f0ffffff 01000000 01 00000000000000",
             ),
+            (Message::Receipt(Receipt { size: 1, step: 2 }), "0100000000000000 0200000000000000"),
             (Message::Accept(Accept { node: 1 }), "0100000000000000 0000000000000000"),
             (
                 Message::Expect(expect),

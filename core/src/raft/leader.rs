@@ -1,5 +1,6 @@
 //! The leader: replication, commitment (thesis 3.5, 3.6.2; paper 5.3, 5.4.2) and check-quorum (thesis 6.2).
 
+use super::links::{Links, Unlimited};
 use super::progress::Progress;
 use super::read::Reads;
 use super::timer::{Timeouts, Timer};
@@ -148,6 +149,11 @@ impl Raft {
     /// Sends new blocks to each peer, within its window, and starts a ReadIndex round for waiting
     /// reads. Call it at the end of each turn.
     pub fn flush(&mut self, now: Nanos, out: &mut Outbox) {
+        self.flush_to(now, &mut Unlimited, out);
+    }
+
+    /// Like [`Raft::flush`], within the room of each link.
+    pub(crate) fn flush_to(&mut self, now: Nanos, links: &mut impl Links, out: &mut Outbox) {
         self.pass(now);
         let mut position = 0;
         while let Some(peer) = self.peer_at(position) {
@@ -155,7 +161,7 @@ impl Raft {
             // block of this term and refuse a candidate whose configuration needs its vote.
             if self.is_fixed || self.configuration().is_voter(peer) || self.has_committed_own_term()
             {
-                self.send_blocks(peer, out);
+                self.send_blocks(peer, links, out);
             }
             position += 1;
         }
@@ -251,7 +257,8 @@ impl Raft {
                 // Read in an earlier term and truncated since.
                 progress.catch_up_failed(now);
             }
-            self.send_blocks(peer, out);
+            // This asks for the next chunk. The shard withholds any append while a chunk is in flight.
+            self.send_blocks(peer, &mut Unlimited, out);
         }
     }
 
@@ -459,8 +466,8 @@ impl Raft {
         self.advance_commit(index, out);
     }
 
-    /// Sends a peer as many blocks as its window allows.
-    fn send_blocks(&mut self, to: NodeId, out: &mut Outbox) {
+    /// Sends a peer as many blocks as its window and its link allow.
+    fn send_blocks(&mut self, to: NodeId, links: &mut impl Links, out: &mut Outbox) {
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
@@ -481,18 +488,22 @@ impl Raft {
                 }
                 return;
             };
-            let (mut end, mut size) = (first, 0);
-            while let Some(entry) = self.tail.entry(end) {
-                let first_alone = end == first && progress.is_idle();
-                if size + u64::from(entry.size) > room && !first_alone {
-                    break;
-                }
+            let mut size = u64::from(self.tail.entry(first).expect("the entry exists").size);
+            if size > room && !progress.is_idle() {
+                return; // The next block is larger than what is left of the window.
+            }
+            let room = room.min(links.room(to));
+            if room == 0 {
+                return links.wait(to, size);
+            }
+            let mut end = first.next();
+            while let Some(entry) = self.tail.entry(end)
+                && size + u64::from(entry.size) <= room
+            {
                 size += u64::from(entry.size);
                 end = end.next();
             }
-            if end == first {
-                return; // The next block is larger than what is left of the window.
-            }
+            links.on_sent(to, size);
             let last = Index(end.0 - 1);
             let term = self.tail.term_at(last).expect("the entry exists");
             progress.sent(self.now, BlockId { index: last, term }, size);

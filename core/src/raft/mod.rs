@@ -32,6 +32,7 @@ pub mod essence;
 mod follower;
 pub mod invariants;
 mod leader;
+mod links;
 mod loss;
 mod membership;
 mod message;
@@ -49,6 +50,7 @@ mod unsure;
 pub use change::{ChangeRefusal, StoredReplica};
 #[doc(hidden)]
 pub use configuration::{Configuration, ConfigurationEntry, InvalidConfiguration};
+pub(crate) use links::Links;
 pub use loss::Loss;
 pub(crate) use membership::Membership;
 pub use message::{

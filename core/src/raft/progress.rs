@@ -32,6 +32,9 @@ use crate::limits::{FRAME_PAYLOAD_SIZE_MAX, PEER_WINDOW_COUNT, PEER_WINDOW_SIZE}
 /// follower's log diverges earlier.
 const PROBE_SIZE_MAX: u64 = 64 << 10;
 
+/// After a timeout, up to this many bytes are resent without a check for loss. A check costs hardly less.
+const RESEND_SIZE_MAX: u64 = 1 << 10;
+
 /// Limit on the doublings of the retransmission timeout.
 const TIMEOUT_COUNT_MAX: u32 = 4;
 
@@ -84,7 +87,7 @@ pub struct Progress {
     /// Unacknowledged messages, oldest first. Invariant: their `last` indexes increase and exceed `matched`.
     in_flight: VecDeque<InFlight>,
     in_flight_size: u64,
-    /// The unacknowledged probe, if it exceeds `PROBE_SIZE_MAX`, as one large block or a chunk can.
+    /// The unacknowledged probe, if it exceeds `RESEND_SIZE_MAX`.
     large_probe: Option<InFlight>,
     /// Sending is paused until the follower acknowledges some of what is in flight.
     is_held: bool,
@@ -385,7 +388,7 @@ impl Progress {
             State::Probe { sent } => {
                 assert!(!*sent, "one probe at a time");
                 *sent = true;
-                self.large_probe = (size > PROBE_SIZE_MAX).then_some(flight);
+                self.large_probe = (size > RESEND_SIZE_MAX).then_some(flight);
             }
             State::Replicate => {
                 self.in_flight.push_back(flight);
@@ -543,7 +546,7 @@ impl Progress {
     pub(super) fn loss_check(&self) -> Option<BlockId> {
         match self.state {
             State::Probe { .. } => self.large_probe.map(|probe| probe.last),
-            State::Replicate if self.in_flight_size > PROBE_SIZE_MAX => {
+            State::Replicate if self.in_flight_size > RESEND_SIZE_MAX => {
                 self.in_flight.back().map(|flight| flight.last)
             }
             State::Replicate | State::CatchUp { .. } | State::Referred { .. } => None,

@@ -412,6 +412,7 @@ fn need_of_v2(message: &v2::Message) -> Need<'static> {
         | Message::CertificateExpired(_)
         | Message::FollowerTimes(_)
         | Message::Accept(_)
+        | Message::Receipt(_)
         | Message::Members(_)
         | Message::Addresses(_)
         | Message::MemberReport(_)

@@ -48,8 +48,9 @@ pub enum Event<'a> {
     CertificateExpired,
     /// A peer's frame is arriving over a slow link.
     SlowFrame,
-    /// A peer's connection is due a [receipt](crate::frame::link).
-    ReceiptDue(ConnectionId),
+    /// The bytes that a peer's data or bulk lane takes beyond the frames of earlier turns. It counts for each turn
+    /// until the next report. A shard that is never told sends whatever each log's own window allows.
+    LinkRoom(NodeId, Lane, u64),
     /// Balance leaders at once, including logs that were transferred explicitly.
     Rebalance,
     /// A new limit for the cache. It starts at `Shape::read_cache_size_min`.
@@ -123,7 +124,7 @@ impl Shard {
             | Event::Slab(_)
             | Event::CannotShare
             | Event::SlowFrame
-            | Event::ReceiptDue(_)
+            | Event::LinkRoom(..)
             | Event::SharedUsage(_)
             | Event::Expanded(..)
             | Event::OutsiderAlarms(_)
@@ -167,6 +168,7 @@ impl Shard {
             Event::Topology(topology) => {
                 let old = std::mem::replace(&mut self.cx.topology, topology);
                 self.peers().follow_topology(&old);
+                self.transfer.rooms.retain(self.peers.nodes());
                 if self.is_open() {
                     self.reconcile();
                 }
@@ -195,7 +197,7 @@ impl Shard {
             Event::LoadSkipped(load) => self.reader().on_load_skipped(load),
             Event::SpansRead(reads, parts) => self.reader().on_joint_round(reads, parts),
             Event::SlowFrame => self.peers.liveness.slow_frame_at = Some(self.cx.now),
-            Event::ReceiptDue(connection) => self.peers().send_accept(connection),
+            Event::LinkRoom(peer, lane, room) => self.transfer.rooms.on_report(peer, lane, room),
             Event::ShareDeclined(write) => _ = self.storage().end_round(write, false),
             Event::CannotShare => self.storage.set_sharing(None, 0),
             Event::OffersFileChecks => self.repair().on_file_checks_offered(),

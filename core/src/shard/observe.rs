@@ -137,7 +137,7 @@ impl Shard {
         let links = links.filter(|it| !it.peer().is_some_and(|it| self.peers.waits_with(it)));
         Observation {
             topology: Arc::clone(&self.cx.topology),
-            counters: self.cx.counters,
+            counters: Counters { link_waits: self.transfer.rooms.wait_count, ..self.cx.counters },
             read_cache: self.query().cache_usage(),
             append_latency: self.cx.stages.total,
             slow_append_time: self.cx.stages.slow_time,

@@ -1,8 +1,8 @@
 //! The order in which the components run when a journal write completes and when a turn ends.
 
-use super::common::{Cursor, earliest};
+use super::common::{Cursor, Slot, earliest};
 use super::effects::Effect;
-use super::replicas::Group;
+use super::replicas::{Group, Replicas};
 use super::storage::Storage;
 use super::{Shard, Shutdown};
 use crate::frame::Lane;
@@ -62,7 +62,8 @@ impl Shard {
         self.store_sealed();
         self.finish_turn();
         let own = earliest([self.requests.deadline(), self.gathers_until]);
-        self.cx.deadline = match self.replicas.groups.are_all_asleep() {
+        let is_idle = self.replicas.groups.are_all_asleep() && !self.transfer.rooms.has_turn();
+        self.cx.deadline = match is_idle {
             true => own.map_or(self.upkeep.short_until, |it| it.min(self.upkeep.short_until)),
             false => self.cx.now,
         };
@@ -73,6 +74,9 @@ impl Shard {
         self.requests().release_acks();
         self.requests.end_turn();
         self.cx.finish_batches();
+        if self.replicas.replicates.is_empty() {
+            self.transfer.rooms.on_handed_over();
+        }
         self.cx.stages.on_turn_end();
         self.end_activity()
     }
@@ -111,7 +115,8 @@ impl Shard {
         self.route_events();
         let has_woken = self.finish_turn();
         let deadline = self.next_deadline();
-        self.plan_upkeep(if has_woken { now } else { deadline });
+        let has_work = has_woken || self.transfer.rooms.has_turn();
+        self.plan_upkeep(if has_work { now } else { deadline });
     }
 
     fn advance_groups(&mut self) {
@@ -180,22 +185,31 @@ impl Shard {
         self.route_events();
     }
 
-    /// Lets each changed group decide what to send.
+    /// Lets each changed group decide what to send. Those that have waited for a link go first.
     fn flush_groups(&mut self) {
-        let now = self.cx.now;
         self.replicas.groups.defer_waking(self.may_defer());
+        while let Some(turn) = self.transfer.rooms.begin_turn() {
+            self.flush_group(turn.slot());
+            self.transfer.rooms.end_turn(turn);
+        }
         let mut cursor = Cursor::default();
         while let Some(slot) = self.replicas.groups.next_active(&mut cursor) {
             let group = &self.replicas.groups[slot];
             if group.is_dirty() {
                 if group.raft().needs_flush() {
-                    self.replicas().notify_raft(slot, |raft, out| raft.flush(now, out));
-                    self.route_events();
+                    self.flush_group(slot);
                 }
                 self.replicas.groups[slot].on_flushed();
             }
         }
         self.replicas.groups.defer_waking(false);
+    }
+
+    fn flush_group(&mut self, slot: Slot) {
+        let now = self.cx.now;
+        let mut links = self.transfer.rooms.of(slot);
+        borrow!(self, Replicas).notify_raft(slot, |raft, out| raft.flush_to(now, &mut links, out));
+        self.route_events();
     }
 
     fn send_replicates(&mut self) {

@@ -101,6 +101,8 @@ pub struct ShardObservation {
     pub client_count: usize,
     /// Open connections through memory.
     pub pipe_count: usize,
+    /// Lanes to peers whose frames take a detour.
+    pub detour_count: usize,
     /// The time spent polling for its own write or a majority's reply.
     pub poll_time: Nanos,
 }
@@ -229,6 +231,11 @@ impl EventLoop {
                         state: self.shard.observe(now, &mut self.effects),
                         client_count: self.connections.client_count(),
                         pipe_count: self.connections.pipe_count(),
+                        detour_count: self
+                            .peers
+                            .ids()
+                            .filter(|it| self.peers.is_on_detour(*it))
+                            .count(),
                         poll_time: self.ring.due_poll_time,
                     });
                 }

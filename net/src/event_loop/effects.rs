@@ -147,7 +147,7 @@ impl EventLoop {
             if connection.outbox.is_empty() || connection.outbox.is_sending() {
                 continue;
             }
-            connection.outbox.take_encrypted(now, connection.tls.as_mut(), batch);
+            connection.outbox.take_encrypted(now, usize::MAX, connection.tls.as_mut(), batch);
             match &connection.carrier {
                 Carrier::Socket(socket) => {
                     connection.send =
@@ -166,12 +166,11 @@ impl EventLoop {
     fn send_to_peers(&mut self, now: Nanos) {
         let Self { peers, ring, batch, .. } = self;
         peers.for_each_ready(|lane, link| {
-            link.outbox.take_encrypted(now, link.tls.as_mut(), batch);
+            link.take_batch(now, batch);
             if let Some(socket) = link.socket().filter(|_| !batch.is_empty()) {
                 let generation = link.generation;
                 let token = Job::LinkSend { lane, generation }.token();
                 ring.send(token, socket, batch.drain(..));
-                link.replies.on_send();
             }
         });
     }

@@ -116,7 +116,7 @@ impl EventLoop {
             shard,
         };
         let routed =
-            self.connections.on_received(id, chunk, effects, |connection, guard, effects| {
+            self.connections.on_received(now, id, chunk, effects, |connection, guard, effects| {
                 routes.deliver(now, id, connection, guard, effects)
             });
         match routed.unwrap_or(Ok(None)) {
@@ -126,8 +126,6 @@ impl EventLoop {
             Ok(Some(Greeted::Peer)) => {
                 if let Some(peer) = shard.peer(id) {
                     self.peers.redial_now(now, peer);
-                    // The first receipt tells the peer to expect more.
-                    self.tell(now, Event::ReceiptDue(id));
                 }
             }
             // No operation is in flight on it: a handshake is read with single receives.
@@ -191,9 +189,7 @@ impl EventLoop {
         let late = now.since(self.sweep_at);
         self.sweep_at = now.after(SWEEP_INTERVAL);
         self.end_expired(now);
-        for id in self.connections.take_receipts_due(now) {
-            self.tell(now, Event::ReceiptDue(id));
-        }
+        self.connections.send_receipts(now, &mut self.effects);
         self.watch_links(now, SWEEP_INTERVAL);
         if let Some(stall) = timeouts::stall(late) {
             // Data may have arrived during the stall. Allow one more interval to read it.

@@ -47,6 +47,15 @@ impl EventLoop {
         }
     }
 
+    /// Call it before each turn ends.
+    #[inline]
+    pub(super) fn report_link_rooms(&mut self, now: Nanos) {
+        let Self { peers, shard, effects, .. } = self;
+        peers.report_rooms(now, |peer, lane, room| {
+            shard.step_event(now, Event::LinkRoom(peer, lane, room), effects);
+        });
+    }
+
     pub(super) fn on_dialled(
         &mut self,
         now: Nanos,
@@ -100,7 +109,7 @@ impl EventLoop {
         }
         let peer = link.peer;
         if let Ok(Outcome::Received(lease)) = result {
-            if let Some((reason, why)) = link.on_received(&lease) {
+            if let Some((reason, why)) = link.on_received(now, &lease) {
                 let is_gossiped = link.is_on_gossiped_address();
                 self.drop_link(now, id, None);
                 // A wrong gossiped address is no misconfiguration. It is also no reason to fall back

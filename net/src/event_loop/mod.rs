@@ -210,6 +210,7 @@ impl EventLoop {
             if self.upkeep_at <= now || !self.shard.is_turn_short(now) {
                 self.upkeep(now)?;
             }
+            self.report_link_rooms(now);
             self.shard.step(now, Input::TurnEnd, &mut self.effects);
             self.report_expanded(now);
             self.perform(now)?;

@@ -10,6 +10,7 @@ use ringwood_core::InlineVec;
 use ringwood_core::catalog::access::{Certificate, Principal};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
+use ringwood_core::frame::receipt::Receipts;
 use ringwood_core::frame::refusal::{Refusal, Stranger};
 use ringwood_core::frame::v2::batch::message_count;
 use ringwood_core::frame::{Frame, Gate, Lane, v2};
@@ -70,6 +71,7 @@ pub(crate) struct Connection {
     pub(crate) assembler: Assembler<Chunk>,
     receive_token: Token,
     timeouts: Timeouts,
+    receipts: Receipts,
     /// Already reported as a slow reader.
     is_slow: bool,
     /// The newest wire version that its hello offered.
@@ -158,6 +160,7 @@ impl Connections {
             assembler,
             receive_token: (self.receive_token)(id),
             timeouts: Timeouts::new(now),
+            receipts: Receipts::new(now),
             is_slow: false,
             version: 0,
             greeted_at: Nanos(0),
@@ -174,6 +177,7 @@ impl Connections {
         let id = self.open(now, handover.carrier);
         let connection = self.find(id).expect("just opened");
         connection.assembler.push_copy(&handover.received);
+        connection.receipts.on_received(now, handover.received.len());
         connection.certificate = handover.certificate;
         (connection.tls, connection.remote) = (handover.tls, Remote::new(handover.credential));
         id
@@ -204,13 +208,17 @@ impl Connections {
     /// Returns `None` if the connection is closing.
     pub(crate) fn on_received<T>(
         &mut self,
+        now: Nanos,
         id: ConnectionId,
         chunk: Option<Chunk>,
         effects: &mut Effects,
         route: impl FnOnce(&mut Connection, &Guard, &mut Effects) -> T,
     ) -> Option<T> {
         let connection = self.list.get_mut(&id).filter(|it| !it.is_closing())?;
-        let Connection { tls, assembler, .. } = connection;
+        let Connection { tls, assembler, receipts, .. } = connection;
+        if let (None, Some(chunk)) = (&tls, &chunk) {
+            receipts.on_received(now, chunk.as_ref().len());
+        }
         match (tls, chunk) {
             (None, Some(chunk @ Chunk::Buffer(_))) => assembler.push(chunk),
             (None, Some(chunk @ Chunk::Shared(_))) => assembler.hold(chunk),
@@ -218,13 +226,18 @@ impl Connections {
             (Some(tls), chunk) => {
                 let wanted = chunk.as_ref().filter(|_| !assembler.is_dead());
                 let ciphertext = wanted.map(Chunk::as_ref).unwrap_or_default();
-                if tls.decrypt(ciphertext, |plaintext| assembler.push_copy(plaintext)).is_err() {
+                let take = |plaintext: &[u8]| {
+                    assembler.push_copy(plaintext);
+                    receipts.on_received(now, plaintext.len());
+                };
+                if tls.decrypt(ciphertext, take).is_err() {
                     assembler.abandon();
                     effects.list.push(Effect::Close(id));
                 }
             }
         }
         let result = route(connection, &self.guard, effects);
+        effects.list.extend(connection.take_receipt(now, self.tag).map(|it| reply(id, it)));
         self.budget.reserve(connection);
         let phase = connection.timeouts.phase();
         let has_finished_handshake = phase != Phase::Handshake && self.handshaking.remove(&id);
@@ -430,11 +443,11 @@ impl Connections {
         self.list.values().any(|it| it.timeouts.has_slow_frame(now))
     }
 
-    pub(crate) fn take_receipts_due(&mut self, now: Nanos) -> Vec<ConnectionId> {
-        let connections = self.list.iter_mut();
-        connections
-            .filter_map(|(id, it)| it.timeouts.take_receipt_due(now).then_some(*id))
-            .collect()
+    /// Confirms the bytes that have waited too long for more.
+    pub(crate) fn send_receipts(&mut self, now: Nanos, effects: &mut Effects) {
+        for (id, connection) in &mut self.list {
+            effects.list.extend(connection.take_receipt(now, self.tag).map(|it| reply(*id, it)));
+        }
     }
 
     /// The connections that timed out. One with unread bytes is read before it is refused.
@@ -450,6 +463,15 @@ impl Connections {
 }
 
 impl Connection {
+    /// The frame of the receipt that is due. Only peers from wire version 7 on get any.
+    #[inline]
+    fn take_receipt(&mut self, now: Nanos, tag: ClusterTag) -> Option<Bytes> {
+        if self.timeouts.phase() != Phase::Peer || self.version < v2::VERSION_7 {
+            return None;
+        }
+        Some(v2::Message::Receipt(self.receipts.take_due(now)?).frame(tag))
+    }
+
     /// Whether the connection is only draining its output.
     pub(crate) fn is_closing(&self) -> bool {
         self.timeouts.phase() == Phase::Closing

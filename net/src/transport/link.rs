@@ -12,12 +12,13 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::detour::Accepted;
 use ringwood_core::frame::link::LinkReplies;
 use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::frame::window::Window;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::limits::PEER_QUEUE_SIZE_MAX;
 use ringwood_core::shard::Outgoing;
 
 use super::stream::Outbox;
-use crate::ring::{IoError, Lease, Socket};
+use crate::ring::{IoError, Socket};
 use crate::security::Session;
 
 /// Initial backoff, doubled after each failure.
@@ -75,6 +76,7 @@ pub(crate) struct Link {
     pub(crate) generation: u32,
     pub(crate) dropped_count: u64,
     pub(crate) replies: LinkReplies,
+    pub(super) window: Window,
     /// The next connection uses wire version 1.
     is_downgraded: bool,
     /// A lane to this peer has timed out, so the next handshake is padded.
@@ -108,6 +110,7 @@ impl Link {
             generation: 0,
             dropped_count: 0,
             replies: LinkReplies::new(peer, None),
+            window: Window::new(now),
             is_downgraded: false,
             has_timed_out: false,
             state: State::Waiting { until: now },
@@ -201,11 +204,16 @@ impl Link {
         let is_v1 = std::mem::take(&mut self.is_downgraded);
         self.state = State::Up { socket, since: now, is_v1 };
         self.replies = LinkReplies::new(self.peer, (!is_v1).then_some(now));
+        self.window = Window::new(now);
     }
 
     /// Takes the peer's reply. Returns once why the link is unusable.
-    pub(crate) fn on_received(&mut self, lease: &Lease) -> Option<(Option<RefusedReason>, String)> {
-        let mut failure = None;
+    pub(crate) fn on_received(
+        &mut self,
+        now: Nanos,
+        lease: &[u8],
+    ) -> Option<(Option<RefusedReason>, String)> {
+        let (mut failure, before) = (None, self.replies.receipt());
         let mut take = |bytes: &[u8]| failure = failure.take().or(self.replies.push(bytes));
         match &mut self.tls {
             None => take(lease),
@@ -213,6 +221,11 @@ impl Link {
                 let decrypted = tls.decrypt(lease, take);
                 failure = failure.or(decrypted.err().map(|why| (None, why)));
             }
+        }
+        if let Some(receipt) = self.replies.receipt().filter(|it| Some(*it) != before)
+            && self.window.on_receipt(now, receipt).is_err()
+        {
+            failure = failure.or(Some((None, "its receipt does not match the bytes sent".into())));
         }
         self.outbox.may_pack = self.replies.is_accepted();
         failure.inspect(|_| self.skips_address = true)
@@ -252,7 +265,33 @@ impl Link {
     /// The connection, if it is up and, where its wire version has that step, accepted.
     pub(super) fn accepted(&self) -> Option<Accepted> {
         let State::Up { is_v1, .. } = self.state else { return None };
-        (is_v1 || self.replies.is_accepted()).then(|| self.replies.as_accepted())
+        let takes_detours = self.replies.gets_receipts();
+        let waited = if takes_detours { self.window.waited() } else { Nanos(0) };
+        (is_v1 || self.replies.is_accepted()).then_some(Accepted { waited, takes_detours })
+    }
+
+    /// The room of the window; `None` without a connection, or if the peer has shown that it sends no receipts.
+    #[inline]
+    fn window_room(&self, now: Nanos) -> Option<u64> {
+        let has_window = matches!(self.state, State::Up { is_v1: false, .. })
+            && (self.replies.gets_receipts() || !self.replies.is_accepted());
+        has_window.then(|| self.window.room(now))
+    }
+
+    /// The bytes of further frames that could leave at once.
+    #[inline]
+    pub(super) fn room(&self, now: Nanos) -> u64 {
+        let queued_size = self.outbox.queued_size() as u64;
+        self.window_room(now).map_or(u64::MAX, |room| room.saturating_sub(queued_size))
+    }
+
+    /// Fills `batch` for the next send. Heartbeats and votes never wait for a window.
+    #[inline]
+    pub(crate) fn take_batch(&mut self, now: Nanos, batch: &mut Vec<Bytes>) {
+        let room = self.window_room(now).filter(|_| self.lane != Lane::Control);
+        let room = room.map_or(usize::MAX, |it| it as usize);
+        let size = self.outbox.take_encrypted(now, room, self.tls.as_mut(), batch);
+        self.window.on_send(now, size);
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -297,7 +336,8 @@ impl Link {
             self.dropped_count += 1;
             return;
         }
-        if !is_up || self.outbox.is_stalled(now) || self.outbox.size() > ZERO_COPY_SIZE_MAX {
+        let is_stalled = self.outbox.is_stalled(now) || self.room(now) == 0;
+        if !is_up || is_stalled || self.outbox.size() > ZERO_COPY_SIZE_MAX {
             for slice in &mut frame.payload {
                 *slice = Bytes::copy_from_slice(slice);
             }

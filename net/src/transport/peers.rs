@@ -20,6 +20,9 @@ use crate::ring::Socket;
 /// The peer lanes, indexed by `LaneId::lane`.
 pub(crate) const LANES: [Lane; 3] = [Lane::Control, Lane::Data, Lane::Bulk];
 
+/// The lanes whose frames wait in the shard until there is room.
+const LIMITED_LANES: [Lane; 2] = [Lane::Data, Lane::Bulk];
+
 /// Marks unused links. No node has this id.
 const NO_PEER: NodeId = NodeId(0);
 
@@ -56,12 +59,14 @@ pub(crate) struct LaneChange {
 struct Lanes {
     links: [Link; LANES.len()],
     detours: Detours,
+    /// The room of each lane in `LIMITED_LANES`, as the shard was last told.
+    reported_rooms: [Option<u64>; LIMITED_LANES.len()],
 }
 
 impl Lanes {
     fn new(now: Nanos, peer: NodeId) -> Self {
         let links = LANES.map(|lane| Link::new(now, peer, None, lane));
-        Self { links, detours: Detours::default() }
+        Self { links, detours: Detours::default(), reported_rooms: <_>::default() }
     }
 
     fn peer(&self) -> NodeId {
@@ -71,6 +76,7 @@ impl Lanes {
     fn reassign(&mut self, dial_at: Nanos, peer: NodeId) {
         self.links.iter_mut().for_each(|link| link.reassign(dial_at, peer));
         self.detours = Detours::default();
+        self.reported_rooms = <_>::default();
     }
 
     fn connections(&self) -> Connections {
@@ -90,8 +96,21 @@ impl Lanes {
         self.links[position_of(lane)].send(now, frame);
     }
 
+    /// Rooms are rounded down to a power of two, so that they seldom change.
+    #[inline]
+    fn report_rooms(&mut self, now: Nanos, report: &mut impl FnMut(NodeId, Lane, u64)) {
+        for (at, lane) in LIMITED_LANES.into_iter().enumerate() {
+            let carrier = if self.detours.has_failed(lane) { self.carrier(lane) } else { lane };
+            let room = self.links[position_of(carrier)].room(now);
+            let room = room.checked_ilog2().map_or(0, |exponent| 1 << exponent);
+            if self.reported_rooms[at].replace(room) != Some(room) {
+                report(self.peer(), lane, room);
+            }
+        }
+    }
+
     fn on_listened(&mut self, interval: Nanos) -> Vec<LaneChange> {
-        self.links.iter_mut().for_each(|link| link.replies.on_listened(interval));
+        self.links.iter_mut().for_each(|link| link.window.on_listened(interval));
         let (peer, mut changes) = (self.peer(), Vec::new());
         for verdict in self.detours.on_listened(interval, self.connections()) {
             match verdict {
@@ -194,6 +213,14 @@ impl Peers {
         }
     }
 
+    /// Reports each lane whose room has changed. The room is that of the connection which carries the lane.
+    #[inline]
+    pub(crate) fn report_rooms(&mut self, now: Nanos, mut report: impl FnMut(NodeId, Lane, u64)) {
+        for lanes in self.lanes.iter_mut().filter(|it| it.peer() != NO_PEER) {
+            lanes.report_rooms(now, &mut report);
+        }
+    }
+
     /// Whether another connection carries a lane's frames.
     pub(crate) fn is_on_detour(&self, id: LaneId) -> bool {
         self.lanes[id.peer].carrier(LANES[id.lane]) != LANES[id.lane]
@@ -276,17 +303,78 @@ mod tests {
     const PEER: NodeId = NodeId(2);
     const MINUTE: Nanos = Nanos::from_millis(60_000);
 
-    /// A peer whose lanes are connected, and have each had so many `Accept` frames.
-    fn connected(accept_counts: [usize; 3]) -> Lanes {
+    /// A peer whose lanes are connected, and have each had so many replies: `Accept`, and then a receipt.
+    fn connected(reply_counts: [usize; 3]) -> Lanes {
         let mut lanes = Lanes::new(BEGIN, PEER);
-        let accept = v2::Message::Accept(v2::Accept { node: PEER.0 });
-        let accept = accept.frame(ClusterTag::of(ClusterId(1)));
-        for (link, count) in lanes.links.iter_mut().zip(accept_counts) {
+        let replies = [
+            v2::Message::Accept(v2::Accept { node: PEER.0 }),
+            v2::Message::Receipt(v2::Receipt { size: 0, step: 2 << 10 }),
+        ];
+        for (link, count) in lanes.links.iter_mut().zip(reply_counts) {
             dial(link, BEGIN);
             link.on_connected(BEGIN);
-            assert_eq!(link.replies.push(&accept.repeat(count)), None);
+            for reply in &replies[..count] {
+                assert_eq!(
+                    link.on_received(BEGIN, &reply.frame(ClusterTag::of(ClusterId(1)))),
+                    None
+                );
+            }
         }
         lanes
+    }
+
+    fn rooms(lanes: &mut Lanes) -> Vec<(Lane, u64)> {
+        let mut rooms = Vec::new();
+        lanes.report_rooms(BEGIN, &mut |_, lane, room| rooms.push((lane, room)));
+        rooms
+    }
+
+    fn send_bytes(lanes: &mut Lanes, lane: Lane, size: usize) {
+        lanes.send(BEGIN, lane, Outgoing { head: vec![0; size].into(), payload: <_>::default() });
+    }
+
+    /// The bytes that leave on each lane.
+    fn sent_sizes(lanes: &mut Lanes) -> [usize; 3] {
+        lanes.links.each_mut().map(|link| {
+            let mut batch = Vec::new();
+            link.take_batch(BEGIN, &mut batch);
+            batch.iter().map(|it| it.len()).sum()
+        })
+    }
+
+    #[test]
+    fn a_window_holds_back_records_unless_the_peer_sends_no_receipts() {
+        for (reply_count, size) in [(0, 16 << 10), (1, 50_000), (2, 16 << 10)] {
+            let mut lanes = connected([reply_count; 3]);
+            LANES.into_iter().for_each(|lane| send_bytes(&mut lanes, lane, 50_000));
+            assert_eq!(sent_sizes(&mut lanes), [50_000, size, size], "{reply_count} replies");
+        }
+    }
+
+    #[test]
+    fn the_shard_learns_each_change_in_the_room_of_a_lanes_carrier() {
+        const NO_LIMIT: u64 = 1 << 63;
+        let mut lanes = connected([2, 2, 0]);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, 16 << 10), (Lane::Bulk, 16 << 10)]);
+        send_bytes(&mut lanes, Lane::Data, 1);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, 8 << 10)]);
+        send_bytes(&mut lanes, Lane::Data, 1_000);
+        sent_sizes(&mut lanes);
+        assert_eq!(rooms(&mut lanes), []);
+        lanes.detours.on_listened(MINUTE, lanes.connections());
+        send_bytes(&mut lanes, Lane::Bulk, 16 << 10);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, 0), (Lane::Bulk, 0)]);
+        lanes.links[1].on_lost(BEGIN, None);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, NO_LIMIT), (Lane::Bulk, 16 << 10)]);
+        lanes.reassign(BEGIN, NodeId(3));
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, NO_LIMIT), (Lane::Bulk, NO_LIMIT)]);
+    }
+
+    #[test]
+    fn a_receipt_for_bytes_that_were_not_sent_ends_the_connection() {
+        let receipt = v2::Message::Receipt(v2::Receipt { size: 1, step: 2 << 10 });
+        let receipt = receipt.frame(ClusterTag::of(ClusterId(1)));
+        assert!(connected([2; 3]).links[1].on_received(BEGIN, &receipt).is_some());
     }
 
     /// Sends a message on the data lane, and returns the lanes that have queued it.
@@ -302,7 +390,7 @@ mod tests {
         let probe = v2::Probe { sent_at: 0, epoch: 0, troubled: Vec::new(), is_reply: 0 };
         let probe = v2::Message::Probe(probe);
         let state = v2::Message::ClusterState(ClusterState::default());
-        for (accept_counts, carrier) in [
+        for (reply_counts, carrier) in [
             ([2, 2, 0], Lane::Data),
             ([2, 0, 2], Lane::Bulk),
             ([1, 0, 1], Lane::Bulk),
@@ -310,13 +398,13 @@ mod tests {
             ([1, 0, 0], Lane::Data),
             ([0, 0, 2], Lane::Data),
         ] {
-            let mut lanes = connected(accept_counts);
+            let mut lanes = connected(reply_counts);
             assert_eq!(carriers(&mut lanes, &probe), [Lane::Data]);
             let changes = lanes.on_listened(MINUTE);
             let failure = LaneChange { peer: PEER, lane: Lane::Data, has_failed: true };
-            let has_failed = accept_counts[0] > 0 && accept_counts[1] == 0;
-            assert_eq!(changes.contains(&failure), has_failed, "{accept_counts:?}");
-            assert_eq!(carriers(&mut lanes, &probe), [carrier], "{accept_counts:?}");
+            let has_failed = reply_counts[0] > 0 && reply_counts[1] == 0;
+            assert_eq!(changes.contains(&failure), has_failed, "{reply_counts:?}");
+            assert_eq!(carriers(&mut lanes, &probe), [carrier], "{reply_counts:?}");
             assert_eq!(carriers(&mut lanes, &state), [Lane::Data]);
         }
     }
@@ -338,7 +426,7 @@ mod tests {
     fn only_the_connection_without_a_receipt_is_overdue() {
         for silent in 0..LANES.len() {
             let mut lanes = connected([2; 3]);
-            lanes.links[silent].replies.on_send();
+            lanes.links[silent].window.on_send(BEGIN, 1);
             lanes.on_listened(MINUTE);
             let overdue = lanes.links.each_ref().map(|it| it.is_overdue(BEGIN));
             assert_eq!(overdue, [0, 1, 2].map(|it| it == silent));

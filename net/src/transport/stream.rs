@@ -70,6 +70,11 @@ impl Outbox {
         self.size
     }
 
+    /// Bytes that no send has taken yet.
+    pub(crate) fn queued_size(&self) -> usize {
+        self.size - self.size_sending
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.size == 0
     }
@@ -108,8 +113,13 @@ impl Outbox {
         Slice { bytes, ends_frame: true }
     }
 
-    /// Fills `batch` for the next send, unless one is in flight.
+    #[cfg(test)]
     pub(crate) fn take_batch(&mut self, now: Nanos, batch: &mut Vec<Bytes>) {
+        self.take_within(now, usize::MAX, batch);
+    }
+
+    /// Fills `batch` for the next send, unless one is in flight. It stops after `room` bytes, also within a frame.
+    fn take_within(&mut self, now: Nanos, room: usize, batch: &mut Vec<Bytes>) {
         assert!(batch.is_empty());
         if self.is_sending() {
             return;
@@ -119,18 +129,24 @@ impl Outbox {
         let is_single = self.slices.len() <= 2
             && self.slices.front().is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
         let may_pack = self.may_pack && !is_single;
-        while batch.len() < SEND_SLICE_COUNT_MAX {
-            let Some(slice) = self.slices.front() else {
+        while batch.len() < SEND_SLICE_COUNT_MAX && self.size_sending < room {
+            let left = room - self.size_sending;
+            let Some(slice) = self.slices.front_mut() else {
                 break;
             };
             let is_head = may_pack && !self.is_within_frame;
             let packed = is_head.then(|| Packer::frame_size(&slice.bytes)).flatten();
-            let size = packed.unwrap_or(slice.bytes.len());
+            let packed = packed.filter(|size| *size <= left);
+            let size = packed.unwrap_or(slice.bytes.len().min(left));
             if self.size_sending > 0 && self.size_sending + size > SEND_SIZE_MAX {
                 break;
             }
             self.size_sending += size;
-            let Slice { bytes, ends_frame } = self.slices.pop_front().expect("it is the front");
+            let Slice { bytes, ends_frame } = if size < slice.bytes.len() {
+                Slice { bytes: slice.bytes.split_to(size), ends_frame: false }
+            } else {
+                self.slices.pop_front().expect("it is the front")
+            };
             if packed.is_none() {
                 self.is_within_frame = !ends_frame;
                 self.packer.finish(batch);
@@ -148,21 +164,23 @@ impl Outbox {
         self.packer.finish(batch);
     }
 
-    /// Like [`take_batch`](Self::take_batch), through TLS if the connection has it. Frames stay queued
-    /// until the handshake has verified the receiver, so the batch may be empty.
+    /// Like [`take_within`](Self::take_within), through TLS if the connection has it. Frames stay queued
+    /// until the handshake has verified the receiver, so the batch may be empty. Returns the size of the plaintext.
     #[inline]
     pub(crate) fn take_encrypted(
         &mut self,
         now: Nanos,
+        room: usize,
         tls: Option<&mut Session>,
         batch: &mut Vec<Bytes>,
-    ) {
-        let Some(tls) = tls.filter(|_| !self.is_sending()) else {
-            return self.take_batch(now, batch);
-        };
-        if tls.is_established() {
-            self.take_batch(now, batch);
+    ) -> usize {
+        if tls.as_ref().is_none_or(|it| it.is_established()) {
+            self.take_within(now, room, batch);
         }
+        let plaintext_size = batch.iter().map(Bytes::len).sum();
+        let Some(tls) = tls.filter(|_| plaintext_size > 0 || !self.is_sending()) else {
+            return plaintext_size;
+        };
         let ciphertext = tls.encrypt(batch);
         if batch.is_empty() {
             // Handshake messages count as a send of their own.
@@ -171,6 +189,7 @@ impl Outbox {
         }
         batch.clear();
         batch.extend(Some(ciphertext).filter(|it| !it.is_empty()));
+        plaintext_size
     }
 
     /// Replaces the queued slices by copies, which releases the memory that they share.
@@ -211,9 +230,13 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use ringwood_core::InlineVec;
+    use ringwood_core::frame::assembler::{Assembler, TagPolicy};
     use ringwood_core::frame::client::AppendReply;
     use ringwood_core::frame::header::ClusterTag;
+    use ringwood_core::frame::message::Message;
+    use ringwood_core::frame::v2::Received;
     use ringwood_core::frame::writer::FrameWriter;
+    use ringwood_core::id::ClusterId;
 
     use super::*;
 
@@ -258,6 +281,36 @@ mod tests {
             outbox.take_batch(Nanos(1), &mut batch);
             outbox.on_sent();
             assert_eq!((batch.len(), outbox.size()), (slice_count, 0));
+        }
+    }
+
+    #[test]
+    fn any_room_yields_the_same_frames_and_is_never_exceeded() {
+        let tag = ClusterTag::of(ClusterId(1));
+        for room in [1, 31, 32, 100, 250, 1_000] {
+            let mut outbox = Outbox::new();
+            outbox.may_pack = true;
+            for request in 0..20 {
+                let mut head = bytes::BytesMut::new();
+                FrameWriter::new(tag).write(&AppendReply { request, ..<_>::default() }, &mut head);
+                outbox.push_bytes(head.freeze());
+            }
+            let mut assembler = Assembler::<&[u8]>::new(TagPolicy::Exact(tag));
+            let mut requests = Vec::new();
+            while !outbox.is_empty() {
+                let mut batch = Vec::new();
+                let size = outbox.take_encrypted(Nanos(1), room, None, &mut batch);
+                assert!(size == batch.concat().len() && size <= room);
+                outbox.on_sent();
+                assembler.push_copy(&batch.concat());
+                while let Some(Received::V1(frame)) = assembler.next_any().unwrap() {
+                    let Ok(Message::AppendReply(reply)) = frame.message() else {
+                        panic!("another kind")
+                    };
+                    requests.push(reply.request.to_native());
+                }
+            }
+            assert_eq!(requests, Vec::from_iter(0..20), "with a room of {room}");
         }
     }
 

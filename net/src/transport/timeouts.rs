@@ -16,9 +16,6 @@ const HELLO: Nanos = Nanos::from_millis(2_000);
 const FRAME: Nanos = Nanos::from_millis(10_000);
 const FRAME_STEP: usize = 64 << 10;
 
-/// The bytes that a peer sends within this time share one receipt.
-const RECEIPT_DELAY: Nanos = Nanos::from_millis(1_000);
-
 /// Idle timeout for clients. One that is waiting for a reply, such as a tailing reader, is not
 /// idle.
 const IDLE: Nanos = Nanos::from_millis(600_000);
@@ -65,8 +62,6 @@ pub(crate) struct Timeouts {
     since: Nanos,
     /// The last activity.
     active_at: Nanos,
-    /// When the first bytes after the last receipt arrived.
-    unconfirmed_since: Option<Nanos>,
     /// When the incomplete frame began or last grew by a step, and its steps by then.
     frame_since: Option<Nanos>,
     step_count: usize,
@@ -81,7 +76,6 @@ impl Timeouts {
             phase: Phase::Handshake,
             since: now,
             active_at: now,
-            unconfirmed_since: None,
             frame_since: None,
             step_count: 0,
             frame_began_at: now,
@@ -102,7 +96,6 @@ impl Timeouts {
     /// Records bytes that completed `frame_count` frames.
     pub(crate) fn on_received(&mut self, now: Nanos, frame_count: u32, is_within_frame: bool) {
         self.active_at = now;
-        self.unconfirmed_since.get_or_insert(now);
         self.unanswered = self.unanswered.saturating_add(frame_count);
         if !is_within_frame {
             self.frame_since = None;
@@ -135,12 +128,6 @@ impl Timeouts {
             && self.frame_since.is_some()
             && now.since(self.frame_began_at) >= SWEEP_INTERVAL
             && now.since(self.active_at) < SWEEP_INTERVAL
-    }
-
-    /// Whether a peer's bytes are due a [receipt](ringwood_core::frame::link). If so, it counts as sent.
-    pub(crate) fn take_receipt_due(&mut self, now: Nanos) -> bool {
-        self.phase == Phase::Peer
-            && self.unconfirmed_since.take_if(|it| now.since(*it) >= RECEIPT_DELAY).is_some()
     }
 
     /// Records a queued reply.
@@ -235,21 +222,6 @@ mod tests {
             timeouts.on_frame_size(now, 10_000 * second as usize);
             assert_eq!(timeouts.has_slow_frame(now), second > 0);
             assert_eq!(timeouts.overdue(now, false), None);
-        }
-    }
-
-    #[test]
-    fn a_peer_gets_one_receipt_for_a_second_of_bytes() {
-        let after = |millis| BEGIN.after(Nanos::from_millis(millis));
-        for phase in [Phase::Handshake, Phase::Client, Phase::Peer, Phase::Closing] {
-            let mut timeouts = at(phase);
-            assert!(!timeouts.take_receipt_due(after(2_000)), "nothing has arrived");
-            // A part of a frame counts, because a large frame takes minutes over a slow link.
-            timeouts.on_received(after(2_000), 0, true);
-            timeouts.on_received(after(2_900), 0, true);
-            assert!(!timeouts.take_receipt_due(after(2_999)));
-            assert_eq!(timeouts.take_receipt_due(after(3_000)), phase == Phase::Peer);
-            assert!(!timeouts.take_receipt_due(after(9_000)));
         }
     }
 

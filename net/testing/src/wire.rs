@@ -137,6 +137,18 @@ impl Wire {
         assert_eq!(found, expected);
     }
 
+    /// Reads the next frame on a peer's connection, which must be a receipt.
+    pub fn receipt(&mut self) -> v2::Receipt {
+        let sample = v2::Message::Receipt(v2::Receipt { size: 0, step: 0 });
+        let mut frame = vec![0; sample.frame(ClusterTag::UNKNOWN).len()];
+        self.socket.read_exact(&mut frame).unwrap();
+        self.assembler.push(frame);
+        match self.assembler.next_any().unwrap() {
+            Some(v2::Received::V2(v2::Message::Receipt(receipt))) => receipt,
+            other => panic!("expected a receipt: {other:?}"),
+        }
+    }
+
     pub fn send_bytes(&mut self, bytes: &[u8]) {
         if let Some(held) = &mut self.held {
             held.extend_from_slice(bytes);
@@ -179,7 +191,7 @@ impl Wire {
                 let frame = match received {
                     v2::Received::V1(frame) => frame,
                     // A peer's connection can get a receipt at any time.
-                    v2::Received::V2(v2::Message::Accept(_)) => continue,
+                    v2::Received::V2(v2::Message::Receipt(_)) => continue,
                     v2::Received::V2(other) => panic!("unexpected message: {other:?}"),
                 };
                 return match frame.message().expect("a node's frames are well-formed") {

@@ -49,6 +49,7 @@ mod settings_check;
 mod shards;
 mod status;
 mod tiering;
+mod tunnels;
 mod unsure;
 mod web;
 mod write_paths;

@@ -71,7 +71,7 @@ impl Proxied {
     }
 }
 
-fn lane_of(start: &[u8]) -> Lane {
+pub(crate) fn lane_of(start: &[u8]) -> Lane {
     let mut assembler = Assembler::<&[u8]>::new(TagPolicy::Learn);
     assembler.push_copy(start);
     let Ok(Some(Received::V1(frame))) = assembler.next_any() else { panic!("no frame") };

@@ -285,3 +285,14 @@ fn nothing_overtakes_a_chunk() {
     assert!(!progress.awaits_chunk());
     assert!(progress.room().is_some());
 }
+
+#[test]
+fn only_a_small_message_is_resent_without_a_check_for_loss() {
+    for size in [RESEND_SIZE_MAX, RESEND_SIZE_MAX + 1] {
+        for mut progress in [Progress::new(Nanos(0), Index(2)), replicating(1)] {
+            progress.sent(Nanos(0), block(2), size);
+            assert!(progress.maybe_retransmit(progress.deadline(&T).unwrap(), &T));
+            assert_eq!(progress.room().is_some(), size == RESEND_SIZE_MAX, "{progress:?}");
+        }
+    }
+}

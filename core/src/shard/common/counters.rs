@@ -37,6 +37,8 @@ pub struct Counters {
     pub read_waits: u64,
     /// Those among them that waited so long that their clients had to ask again.
     pub read_retries: u64,
+    /// How often a log's blocks have waited, because the link to a follower had no room.
+    pub link_waits: u64,
     /// Index blocks that leaders have written, because timestamps were out of order.
     pub time_index_blocks: u64,
     /// Durable journal writes.

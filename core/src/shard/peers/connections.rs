@@ -145,8 +145,8 @@ impl Peers<'_> {
         }
     }
 
-    /// Accepts a peer's connection, or sends a receipt on it. Wire version 1 has neither.
-    pub(crate) fn send_accept(&mut self, connection: ConnectionId) {
+    /// Wire version 1 has no `Accept`.
+    fn send_accept(&mut self, connection: ConnectionId) {
         if let Some(Party::Peer(node, _)) = self.peers.party(connection)
             && self.peers.speaks_v2(node)
         {

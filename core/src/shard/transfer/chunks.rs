@@ -1,11 +1,13 @@
 //! Schedules reads of old blocks for peers: catch-up chunks and replies to block requests.
 //!
-//! One chunk is read at a time, so at most one is ahead of an append's write. `allowance` limits their rate.
+//! One chunk is read at a time, so at most one is ahead of an append's write. `allowance` limits their rate,
+//! and `room` what a peer's link has to queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Transfer;
 use super::allowance::Allowance;
+use super::room::Rooms;
 use crate::bugs::{self, Bug};
 use crate::frame::Lane;
 use crate::id::{Index, Nanos, NodeId};
@@ -22,6 +24,9 @@ const YIELD_MAX: Nanos = Nanos::from_millis(20);
 
 /// The longest pause for a peer's intake limit. Its few requests must be served before they time out.
 const PAUSE_MAX: Nanos = Nanos::from_millis(200);
+
+/// A chunk may have this size although its link has less room, so that a slow link causes few reads.
+const LINK_CHUNK_SIZE_MIN: u64 = 16 << 10;
 
 /// An unacknowledged chunk leaves the window after this.
 const LOST_AFTER: Nanos = Nanos::from_millis(1_000);
@@ -150,16 +155,16 @@ impl Chunks {
         self.reading.is_none() && self.waiting.is_empty() && self.sent.is_empty()
     }
 
-    pub(super) fn deadline(&self) -> Option<Nanos> {
+    pub(super) fn deadline(&self, rooms: &Rooms) -> Option<Nanos> {
         if self.reading.is_some() || self.waiting.is_empty() {
             return None;
         }
         let yielded = self.yields_since.map(|since| since.after(YIELD_MAX));
         let due = self.allowance.due().max(yielded.unwrap_or(Nanos(0)));
-        if self.waiting.iter().any(|chunk| self.is_free(chunk)) {
+        if self.waiting.iter().any(|chunk| self.is_free(chunk, rooms)) {
             return Some(due);
         }
-        // All chunks wait for their peers, for a timeout, or for the operator's limit.
+        // All chunks wait for their peers or links, for a timeout, or for the operator's limit.
         let lost = self.sent.iter().map(|sent| sent.at.after(LOST_AFTER));
         let reconnected = self.reconnected.iter().map(|(_, until)| *until);
         lost.chain(reconnected.filter(|until| self.allowance.now() < *until))
@@ -180,7 +185,7 @@ impl Chunks {
     }
 
     /// Whether the peer is ready for the chunk, and the operator's limit allows it.
-    fn is_free(&self, chunk: &Chunk) -> bool {
+    fn is_free(&self, chunk: &Chunk, rooms: &Rooms) -> bool {
         match chunk {
             _ if chunk.is_move() && self.allowance.moves_due().is_some() => false,
             Chunk::Peer { is_short: false, .. } | Chunk::Query { .. }
@@ -189,14 +194,16 @@ impl Chunks {
                 false
             }
             Chunk::Peer { peer, .. } => {
-                self.sent_size(*peer) < CATCH_UP_WINDOW_SIZE && !self.awaits_report(*peer)
+                self.sent_size(*peer) < CATCH_UP_WINDOW_SIZE
+                    && rooms.bulk_room(*peer) > 0
+                    && !self.awaits_report(*peer)
             }
             Chunk::Query { .. } => true,
         }
     }
 
-    fn take(&mut self) -> Option<Chunk> {
-        let at = self.waiting.iter().position(|chunk| self.is_free(chunk))?;
+    fn take(&mut self, rooms: &Rooms) -> Option<Chunk> {
+        let at = self.waiting.iter().position(|chunk| self.is_free(chunk, rooms))?;
         self.waiting.remove(at)
     }
 }
@@ -246,6 +253,7 @@ impl Transfer<'_> {
         if let Some(peer) = chunk.peer() {
             let (size, now) = (size as u64, self.cx.now);
             chunks.paused.entry(peer).or_insert(Pause { size, since: now, until: now });
+            self.transfer.rooms.on_chunk_sent(peer, size);
         }
     }
 
@@ -300,7 +308,7 @@ impl Transfer<'_> {
         if yields && now < chunks.yields_since.get_or_insert(now).after(YIELD_MAX) {
             return false;
         }
-        let Some(chunk) = chunks.take() else {
+        let Some(chunk) = chunks.take(&self.transfer.rooms) else {
             return false;
         };
         chunks.yields_since = None;
@@ -310,7 +318,9 @@ impl Transfer<'_> {
 
     fn read_chunk(&mut self, chunk: Chunk) {
         let allowance = &self.transfer.chunks.allowance;
-        let size_max = allowance.chunk_size(chunk.is_move(), self.cx.shape.catch_up_size);
+        let room = chunk.peer().map_or(u64::MAX, |peer| self.transfer.rooms.bulk_room(peer));
+        let size_max = room.max(LINK_CHUNK_SIZE_MIN).min(self.cx.shape.catch_up_size as u64);
+        let size_max = allowance.chunk_size(chunk.is_move(), size_max as usize);
         let (slot, first, last, purpose) = match chunk {
             Chunk::Peer { slot, peer, next, .. } => {
                 let raft = self.replicas.groups[slot].raft();
@@ -389,9 +399,9 @@ mod tests {
             is_short: false,
         });
         chunks.waiting.push_back(wanted(PEER));
-        assert_eq!(chunks.take().and_then(|chunk| chunk.peer()), Some(PEER));
-        assert!(chunks.take().is_none());
-        assert_eq!(chunks.deadline(), Some(Nanos(500 * MS)));
+        assert_eq!(chunks.take(&Rooms::default()).and_then(|chunk| chunk.peer()), Some(PEER));
+        assert!(chunks.take(&Rooms::default()).is_none());
+        assert_eq!(chunks.deadline(&Rooms::default()), Some(Nanos(500 * MS)));
     }
 
     #[test]
@@ -400,18 +410,18 @@ mod tests {
         chunks.waiting.push_back(wanted(PEER));
         let round_trip = Nanos(30 * MS);
         chunks.on_connected(Nanos(0), PEER, round_trip);
-        assert!(chunks.take().is_none());
+        assert!(chunks.take(&Rooms::default()).is_none());
         let until = REPORT_TIMEOUT.after(round_trip);
-        assert_eq!(chunks.deadline(), Some(until));
+        assert_eq!(chunks.deadline(&Rooms::default()), Some(until));
         chunks.on_fragment_report(NodeId(3));
-        assert!(chunks.take().is_none());
+        assert!(chunks.take(&Rooms::default()).is_none());
         chunks.on_fragment_report(PEER);
-        assert!(chunks.take().is_some());
+        assert!(chunks.take(&Rooms::default()).is_some());
         // The wait times out.
         chunks.waiting.push_back(wanted(PEER));
         chunks.on_connected(Nanos(0), PEER, round_trip);
         chunks.allowance.advance(until, None, None);
-        assert!(chunks.take().is_some());
+        assert!(chunks.take(&Rooms::default()).is_some());
     }
 
     #[test]
@@ -425,11 +435,11 @@ mod tests {
             at: Nanos(MS),
         });
         chunks.waiting.push_back(wanted(PEER));
-        assert!(chunks.take().is_none());
-        assert_eq!(chunks.deadline(), Some(Nanos(MS).after(LOST_AFTER)));
+        assert!(chunks.take(&Rooms::default()).is_none());
+        assert_eq!(chunks.deadline(&Rooms::default()), Some(Nanos(MS).after(LOST_AFTER)));
         chunks.waiting.push_back(wanted(NodeId(3)));
-        assert_eq!(chunks.deadline(), Some(Nanos(0)));
-        let taken = chunks.take().expect("the other peer's chunk");
+        assert_eq!(chunks.deadline(&Rooms::default()), Some(Nanos(0)));
+        let taken = chunks.take(&Rooms::default()).expect("the other peer's chunk");
         assert!(matches!(taken, Chunk::Peer { peer, .. } if peer == NodeId(3)));
     }
 }

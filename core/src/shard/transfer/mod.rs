@@ -6,6 +6,7 @@ mod allowance;
 mod chunks;
 mod fetch;
 mod fragments;
+mod room;
 mod serve;
 mod snapshot;
 mod timeout;
@@ -27,10 +28,12 @@ use crate::id::{Nanos, NodeId};
 use chunks::Chunks;
 use fetch::Fetches;
 use fragments::Fragments;
+use room::Rooms;
 
 #[derive(Debug)]
 pub(super) struct TransferState {
     pub(super) fragments: Fragments,
+    pub(super) rooms: Rooms,
     fetches: Fetches,
     chunks: Chunks,
     /// Fetches that have ended.
@@ -41,6 +44,7 @@ impl TransferState {
     pub(super) fn new(now: Nanos, generation: u64) -> Self {
         Self {
             fragments: Fragments::default(),
+            rooms: Rooms::default(),
             fetches: Fetches::new(generation),
             chunks: Chunks::new(now),
             events: VecDeque::new(),
@@ -71,7 +75,7 @@ impl TransferState {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        earliest([self.fetches.deadline(), self.chunks.deadline()])
+        earliest([self.fetches.deadline(), self.chunks.deadline(&self.rooms)])
     }
 
     #[cfg(feature = "sim")]
@@ -103,6 +107,7 @@ impl Transfer<'_> {
 
     pub(super) fn remove_group(&mut self, slot: Slot) {
         self.transfer.chunks.remove_group(slot);
+        self.transfer.rooms.remove_group(slot);
         self.cancel_fetches(slot);
     }
 }

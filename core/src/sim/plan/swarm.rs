@@ -470,6 +470,16 @@ impl Swarm {
         self.seed % 17 == 16
     }
 
+    /// The bytes in flight at which a link between nodes has no room, if the hosts report that.
+    pub(crate) fn link_window(&self) -> Option<u64> {
+        match self.seed % 19 {
+            15 | 16 => Some(64 << 10),
+            17 => Some(8 << 10),
+            18 => Some(1 << 10),
+            _ => None,
+        }
+    }
+
     /// Whether small segment writes go into packs. A real shard needs far more logs for that.
     pub(crate) fn has_packs(&self) -> bool {
         self.seed % 13 >= 10

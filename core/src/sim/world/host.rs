@@ -5,6 +5,7 @@ use super::network::Party;
 use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::clocks::Clocks;
+use crate::frame::Lane;
 use crate::id::Nanos;
 use crate::log::WriteId;
 use crate::shard::{Event, Request, Slab};
@@ -27,6 +28,7 @@ impl World<'_> {
             | Event::Slab(_)
             | Event::ReadCacheSize(_)
             | Event::ReplyRoom(..)
+            | Event::LinkRoom(..)
             | Event::Import(..) => None,
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
@@ -38,7 +40,6 @@ impl World<'_> {
                 Some("the tests of the disk's shared files run the check")
             }
             Event::SharedUsage(_) => Some("it only changes metrics"),
-            Event::ReceiptDue(_) => Some("a simulated stream delivers its bytes or ends"),
             Event::ArchiveAlarms(_)
             | Event::OutsiderAlarms(_)
             | Event::CertificateAlarm(_)
@@ -61,6 +62,25 @@ impl World<'_> {
             let period = write.0 / LIMIT_WRITE_COUNT;
             self.tell(node, Event::ReadCacheSize(self.burst_swarm.read_cache_size(period)))?;
             self.tell(node, Event::ReplyRoom(None, self.burst_swarm.reply_room(period)))?;
+        }
+        Ok(())
+    }
+
+    /// Reports the rooms of a fixed window. A simulated stream can drop and repeat frames, so receipts could not count its bytes.
+    pub(super) fn report_link_rooms(&mut self, node: Party) -> Result<(), Crashed> {
+        let Some(window) = self.burst_swarm.link_window() else {
+            return Ok(());
+        };
+        for at in 0..self.process(node).links.len() {
+            let stream = self.process(node).links[at].stream();
+            let stream = stream.and_then(|it| self.network.find(it));
+            let room =
+                stream.map_or(u64::MAX, |it| window.saturating_sub(it.in_flight_size() as u64));
+            let link = &mut self.process(node).links[at];
+            if link.lane != Lane::Control && link.room.replace(room) != Some(room) {
+                let event = Event::LinkRoom(link.id, link.lane, room);
+                self.tell(node, event)?;
+            }
         }
         Ok(())
     }

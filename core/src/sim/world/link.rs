@@ -40,6 +40,8 @@ pub(crate) struct Link {
     pub(crate) kept: Vec<Bytes>,
     /// The frames of this turn, if they leave in batches.
     pub(crate) unsent: Vec<Outgoing>,
+    /// The room that the shard knows of.
+    pub(crate) room: Option<u64>,
 }
 
 impl Link {
@@ -55,6 +57,7 @@ impl Link {
             replies: LinkReplies::new(id, None),
             kept: Vec::new(),
             unsent: Vec::new(),
+            room: None,
         }
     }
 

@@ -481,6 +481,11 @@ impl Stream {
         Sent { deliver_at: Some(head.due) }
     }
 
+    /// The dialler's bytes that have not arrived.
+    pub(crate) fn in_flight_size(&self) -> usize {
+        self.sizes[Direction::Forward as usize]
+    }
+
     /// Whether both ends are closed and no packet is in flight.
     pub(crate) fn is_over(&self) -> bool {
         !self.dialler.is_open

@@ -85,6 +85,7 @@ impl World<'_> {
         }
         // Nothing arrived meanwhile, so reuse the allocation.
         self.process(node).inbox = inbox;
+        self.report_link_rooms(node)?;
         self.step(node, Input::TurnEnd)?;
         self.serve_requests(node);
         self.perform(node)

@@ -148,6 +148,8 @@ pub(crate) struct Host {
     pub(crate) miss_next: bool,
     /// Makes the next catch-up read fail.
     pub(crate) fail_next: bool,
+    /// Its blocks have one byte, so that it always retransmits without a check for loss.
+    pub(crate) has_tiny_blocks: bool,
 }
 
 /// The election state, which a pre-vote request must not change.
@@ -179,6 +181,7 @@ impl Host {
             did: Vec::new(),
             miss_next: false,
             fail_next: false,
+            has_tiny_blocks: false,
         };
         host.restart(now);
         host
@@ -373,7 +376,7 @@ impl Host {
         let mixed = previous ^ salt.wrapping_mul(0x9e37_79b9) ^ (term.0 as u32) << 20;
         let entry = Entry {
             term,
-            size: 64 + 16 * (salt % 8),
+            size: if self.has_tiny_blocks { 1 } else { 64 + 16 * (salt % 8) },
             sum: mixed.wrapping_mul(0x85eb_ca6b).rotate_left(13).wrapping_add(1),
             place: Place { lsn: self.open.lsn, offset: 64 },
             first_offset: raft.tail().next_offset(),

@@ -15,7 +15,17 @@ use crate::environment::{number, seeds};
 const SEED_COUNT: u64 = 700;
 
 fn play(seed: u64) -> Counts {
+    play_in(World::new(seed))
+}
+
+/// Plays a seed whose story depends on retransmissions without a check for loss.
+fn play_with_tiny_blocks(seed: u64) -> Counts {
     let mut world = World::new(seed);
+    world.hosts.iter_mut().for_each(|host| host.has_tiny_blocks = true);
+    play_in(world)
+}
+
+fn play_in(mut world: World) -> Counts {
     world.run_until(world.options.duration);
     world.come_alive();
     world.counts.reads = world.oracle.read_ready_count;
@@ -65,12 +75,12 @@ fn random_faults_preserve_safety_and_the_group_recovers() {
 
 #[test]
 fn a_leader_that_late_votes_elect_does_no_harm() {
-    assert!(play(7196).elections > 2);
+    assert!(play_with_tiny_blocks(7196).elections > 2);
 }
 
 #[test]
 fn the_only_possible_leader_is_elected_after_its_longest_wait_for_votes() {
-    assert!(play(35903).commits > 0);
+    assert!(play_with_tiny_blocks(35903).commits > 0);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod journal_fixture;
 mod journal_repair;
 mod journal_sharing;
 mod large;
+mod link_room;
 mod loop_stall;
 mod lost_last_block;
 mod members;

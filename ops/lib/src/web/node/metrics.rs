@@ -240,6 +240,9 @@ impl Scrape {
         out.gauges("peers", "Nodes that share a log with this one.", "state", states)?;
         let lag: u64 = peers.iter().map(|(_, it)| it.lag_bytes).sum();
         out.gauge("replication_lag_bytes", "Bytes that all followers are known to lack of the logs led here.", lag)?;
+        out.counter("replication_waits", "Times that a log has waited for room on the link to a follower.", self.sum(|it| it.counters.link_waits))?;
+        let detours: usize = self.node.shards.iter().map(|it| it.detour_count).sum();
+        out.gauge("peer_detours", "Failed lanes to peers whose frames use another connection.", detours)?;
         if peers.len() > PEER_COUNT_MAX {
             peers.sort_by_key(|(_, it)| (it.is_connected, Reverse(it.lag_bytes)));
             peers.truncate(PEER_COUNT_MAX);
@@ -502,6 +505,7 @@ mod tests {
                         state,
                         client_count: 0,
                         pipe_count: 0,
+                        detour_count: 0,
                         poll_time: Default::default(),
                     };
                     16

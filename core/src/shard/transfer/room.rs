@@ -1,0 +1,183 @@
+//! Shares the links to the peers among the logs.
+//!
+//! The host reports each link's *room*: the bytes that its [window](crate::frame::window) takes beyond what is queued.
+//! Blocks that do not fit stay in their logs, which wait in a [fair queue](crate::fair_queue). No backlog therefore
+//! forms in the link, and a quiet log does not wait for a lagging one. A link without a report has no limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::fair_queue::{Demand, FairQueue};
+use crate::frame::Lane;
+use crate::id::NodeId;
+use crate::raft::Links;
+use crate::shard::common::Slot;
+
+#[derive(Clone, Copy, Debug)]
+struct Room {
+    reported: u64,
+    /// The bytes that the next report will be the first to include.
+    spent: u64,
+}
+
+impl Room {
+    const UNLIMITED: Self = Self { reported: u64::MAX, spent: 0 };
+
+    fn free(self) -> u64 {
+        self.reported.saturating_sub(self.spent)
+    }
+}
+
+#[derive(Debug)]
+struct Peer {
+    data: Room,
+    bulk: Room,
+    /// The logs that wait for the data lane. Invariant: `queue` has each slot of `waiting` once, and no other.
+    queue: FairQueue<Slot, Slot>,
+    waiting: BTreeSet<Slot>,
+}
+
+impl Peer {
+    fn new() -> Self {
+        Self {
+            data: Room::UNLIMITED,
+            bulk: Room::UNLIMITED,
+            queue: FairQueue::default(),
+            waiting: BTreeSet::new(),
+        }
+    }
+
+    fn has_turn(&self) -> bool {
+        !self.waiting.is_empty() && self.data.free() > 0
+    }
+
+    fn assert_valid(&self) {
+        assert!(self.queue.len() == self.waiting.len(), "a log waits once for a link");
+    }
+}
+
+/// A log has left the queue of a link that has room, and must be flushed.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    peer: NodeId,
+    demand: Demand<Slot>,
+    spent_before: u64,
+}
+
+impl Turn {
+    pub(crate) fn slot(&self) -> Slot {
+        self.demand.reader
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Rooms {
+    peers: BTreeMap<NodeId, Peer>,
+    /// How often a log has begun to wait for a link.
+    pub(crate) wait_count: u64,
+}
+
+impl Rooms {
+    pub(crate) fn on_report(&mut self, peer: NodeId, lane: Lane, room: u64) {
+        let peer = self.peers.entry(peer).or_insert_with(Peer::new);
+        match lane {
+            Lane::Data => peer.data.reported = room,
+            Lane::Bulk => peer.bulk.reported = room,
+            Lane::Control | Lane::Client => panic!("the {lane} lane never waits for room"),
+        }
+    }
+
+    /// The host has been given all frames so far, and reports before the next turn ends if they change a room.
+    #[inline]
+    pub(crate) fn on_handed_over(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.data.spent = 0;
+            peer.bulk.spent = 0;
+        }
+    }
+
+    /// Forgets the nodes to which the host has no link.
+    pub(crate) fn retain(&mut self, nodes: &[NodeId]) {
+        self.peers.retain(|node, _| nodes.contains(node));
+    }
+
+    pub(super) fn remove_group(&mut self, slot: Slot) {
+        for peer in self.peers.values_mut() {
+            if peer.waiting.remove(&slot) {
+                peer.queue.remove(|it| *it == slot);
+            }
+            peer.assert_valid();
+        }
+    }
+
+    pub(super) fn bulk_room(&self, peer: NodeId) -> u64 {
+        self.peers.get(&peer).map_or(u64::MAX, |it| it.bulk.free())
+    }
+
+    pub(super) fn on_chunk_sent(&mut self, peer: NodeId, size: u64) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.bulk.spent += size;
+        }
+    }
+
+    /// Whether a log waits for a link that has room.
+    #[inline]
+    pub(crate) fn has_turn(&self) -> bool {
+        self.peers.values().any(Peer::has_turn)
+    }
+
+    /// Take all turns before any other log is flushed, so that none passes the queue.
+    #[inline]
+    pub(crate) fn begin_turn(&mut self) -> Option<Turn> {
+        let (node, peer) = self.peers.iter_mut().find(|(_, peer)| peer.has_turn())?;
+        let (demand, slot) = peer.queue.pop(|_, _| true).expect("a log waits");
+        peer.waiting.remove(&slot);
+        peer.assert_valid();
+        Some(Turn { peer: *node, demand, spent_before: peer.data.spent })
+    }
+
+    /// Charges the log for what it has sent.
+    pub(crate) fn end_turn(&mut self, turn: Turn) {
+        let peer = self.peers.get_mut(&turn.peer).expect("a flush removes no peer");
+        peer.queue.correct(turn.demand, (peer.data.spent - turn.spent_before) as usize);
+    }
+
+    /// The data lanes as one log sees them.
+    #[inline]
+    pub(crate) fn of(&mut self, slot: Slot) -> LogLinks<'_> {
+        LogLinks { rooms: self, slot }
+    }
+}
+
+pub(crate) struct LogLinks<'a> {
+    rooms: &'a mut Rooms,
+    slot: Slot,
+}
+
+impl Links for LogLinks<'_> {
+    #[inline]
+    fn room(&self, to: NodeId) -> u64 {
+        match self.rooms.peers.get(&to) {
+            // A log's turn on one link does not let it pass the queue of another.
+            Some(peer) if peer.waiting.contains(&self.slot) => 0,
+            Some(peer) => peer.data.free(),
+            None => u64::MAX,
+        }
+    }
+
+    #[inline]
+    fn on_sent(&mut self, to: NodeId, size: u64) {
+        if let Some(peer) = self.rooms.peers.get_mut(&to) {
+            peer.data.spent += size;
+        }
+    }
+
+    fn wait(&mut self, to: NodeId, size: u64) {
+        let peer = self.rooms.peers.get_mut(&to).expect("only a report limits a link");
+        if peer.waiting.insert(self.slot) {
+            let demand = Demand { reader: self.slot, size: size as usize, is_at_end: false };
+            peer.queue.push(demand, self.slot);
+            self.rooms.wait_count += 1;
+        }
+        peer.assert_valid();
+    }
+}
