@@ -167,6 +167,8 @@ impl EventLoop {
     }
 
     pub(super) fn drop_link(&mut self, now: Nanos, id: LaneId, error: Option<IoError>) {
+        // The next dial may be due at once.
+        self.upkeep_at = Nanos(0);
         if error == Some(IoError::TimedOut) && self.peers.link(id).socket().is_some() {
             self.pad_lanes(now, id.peer);
         }

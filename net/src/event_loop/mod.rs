@@ -328,6 +328,7 @@ impl EventLoop {
             Job::Receive(_)
                 | Job::Send(_)
                 | Job::LinkSend { .. }
+                | Job::LinkReceive { .. }
                 | Job::Write(Write::Journal { .. })
         );
         if !is_for_appends || result.is_err() {
