@@ -34,8 +34,9 @@ const INCREASE: u64 = 4 << 10;
 /// About TCP's initial window. A handshake with its padding fits.
 const INITIAL_SIZE: u64 = 16 << 10;
 
-/// A window that is not used halves in this time, down to [`INITIAL_SIZE`], because the link may have become slower.
-const HALF_LIFE: Nanos = Nanos::from_millis(10_000);
+/// A window that is not used falls to [`INITIAL_SIZE`] in this time, because the link may have become slower. It falls
+/// evenly, so that a steady load renews it before it is too small.
+const DECAY_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Round {
@@ -102,8 +103,8 @@ impl Window {
         if self.is_draining {
             return size_min;
         }
-        let halving_count = now.since(self.measured_at).0 / HALF_LIFE.0;
-        let decayed = self.measured_size >> halving_count.min(63);
+        let unused_ms = now.since(self.measured_at).0 / Nanos::from_millis(1).0;
+        let decayed = self.measured_size * DECAY_MS.saturating_sub(unused_ms) / DECAY_MS;
         decayed.max(self.measured_size.min(INITIAL_SIZE)).max(size_min)
     }
 

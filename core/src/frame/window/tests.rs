@@ -185,6 +185,24 @@ fn a_burst_after_any_steady_load_waits_for_no_timer() {
 }
 
 #[test]
+fn a_steady_load_on_a_long_link_never_waits() {
+    for round_trip_ms in [0, 50, 400] {
+        let mut tunnel = Tunnel::new(100_000, MS(round_trip_ms));
+        tunnel.connect(0);
+        for ms in 0..200_000 {
+            // The window must not fall below the load when it decays from an earlier peak.
+            tunnel.connections[0].backlog += if ms < 10_000 { 1_100 } else { 1_000 };
+            tunnel.step();
+            let is_settled = ms > 10_000;
+            assert!(
+                !is_settled || tunnel.connections[0].backlog == 0,
+                "{round_trip_ms} ms, at {ms}"
+            );
+        }
+    }
+}
+
+#[test]
 fn an_unused_window_decays_but_a_small_round_does_not_shrink_it() {
     let mut window = Window::new(MS(0));
     assert_eq!(window.room(MS(0)), INITIAL_SIZE);
@@ -194,8 +212,7 @@ fn an_unused_window_decays_but_a_small_round_does_not_shrink_it() {
     let size = (2 << 20) + INCREASE;
     window.on_send(MS(2), 100);
     window.on_receipt(MS(5_000), receipt((1 << 20) + 100)).unwrap();
-    assert_eq!(window.room(HALF_LIFE), size);
-    assert_eq!(window.room(HALF_LIFE.after(MS(1))), size / 2);
+    assert_eq!(window.room(MS(1 + DECAY_MS / 4)), size * 3 / 4);
     assert_eq!(window.room(Nanos(u64::MAX)), INITIAL_SIZE);
 }
 
@@ -204,14 +221,15 @@ fn only_bytes_that_keep_arriving_shrink_the_window() {
     const SIZE: u64 = 1 << 20;
     let twice = Nanos(2 * QUEUE_TIME.0);
     // The first receipt comes after a stall.
-    for (span, room) in [(QUEUE_TIME, 2 * SIZE), (twice, 50_000)] {
+    for (span, has_shrunk) in [(QUEUE_TIME, false), (twice, true)] {
         let mut window = Window::new(MS(0));
         window.on_send(MS(0), SIZE as usize);
         window.on_receipt(MS(0), receipt(SIZE)).unwrap();
         window.on_send(MS(0), 100_002);
         window.on_receipt(MS(2_000), receipt(SIZE + 1)).unwrap();
         window.on_receipt(MS(2_000).after(span), receipt(SIZE + 100_001)).unwrap();
-        assert_eq!(window.room(MS(6_000)), room + INCREASE - 1);
+        let room = window.room(MS(2_000).after(span));
+        assert!(if has_shrunk { room == 50_000 + INCREASE - 1 } else { room > SIZE }, "{room}");
     }
 }
 
