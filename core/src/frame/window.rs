@@ -8,12 +8,16 @@
 //! what the round has delivered. A round is *late* if its bytes keep arriving for `QUEUE_TIME` beyond the round trip, and
 //! their rate then sets the window. Bytes that arrive all at once after a stall of either node shrink nothing.
 //!
-//! The round trip is the shortest round. Rounds are also late if the route has become longer, or if other traffic fills
-//! its queue. While rounds are late, one of them therefore measures the round trip afresh, with the smallest window.
+//! The round trip is the shortest round. But rounds are also late if the route has become longer or uneven, or if other
+//! traffic fills its queue. A smaller window then only lowers the rate. A late round whose rate has fallen therefore
+//! becomes the new round trip. That may include this connection's own queue, so an old round trip is measured afresh
+//! with the smallest window.
 
 use super::receipt::{STEP_MAX, STEP_MIN};
 use super::v2::Receipt;
 use crate::id::Nanos;
+
+const SECOND: Nanos = Nanos::from_millis(1_000);
 
 /// A whole window can leave at once, and so cause a gap between heartbeats. Election timeouts adapt to gaps of this length.
 const QUEUE_TIME: Nanos = Nanos::from_millis(100);
@@ -21,12 +25,15 @@ const QUEUE_TIME: Nanos = Nanos::from_millis(100);
 /// Receipts that are closer together than this give no rate.
 const FLOW_TIME_MIN: Nanos = Nanos(QUEUE_TIME.0 / 2);
 
-/// Connections in one queue take each other's bytes for distance. This limit keeps their delay at a third of the
+/// Connections in one queue take each other's bytes for distance. This limit keeps their delay at about half the
 /// longest election timeout.
 const ROUND_TRIP_MAX: Nanos = Nanos::from_millis(900);
 
-/// A measured round trip counts for the time of this many rounds. A fresh measurement costs about two.
-const ROUND_TRIP_LIFE: u64 = 50;
+/// A longer round may have waited behind other connections. If all then doubled their windows, the link could count as down.
+const QUICK_TIME: Nanos = Nanos::from_millis(500);
+
+/// While rounds are late, the round trip is measured this often. The link is then idle for about two round trips.
+const ROUND_TRIP_LIFE: Nanos = Nanos::from_millis(20_000);
 
 /// Each round adds this, so that connections in one queue converge to equal windows.
 const INCREASE: u64 = 4 << 10;
@@ -36,7 +43,7 @@ const INITIAL_SIZE: u64 = 16 << 10;
 
 /// A window that is not used falls to [`INITIAL_SIZE`] in this time, because the link may have become slower. It falls
 /// evenly, so that a steady load renews it before it is too small.
-const DECAY_MS: u64 = 60_000;
+const DECAY_MS: u64 = 600_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Round {
@@ -46,6 +53,27 @@ struct Round {
     sent_size: u64,
     /// The first and the last receipt that did not end it.
     flow: Option<(Mark, Mark)>,
+}
+
+impl Round {
+    /// The bytes per second between its receipts, if they are far enough apart.
+    fn rate(&self) -> Option<u64> {
+        let (first, last) = self.flow?;
+        let span = last.at.since(first.at);
+        let scaled = u128::from(last.size - first.size) * u128::from(SECOND.0);
+        (span > FLOW_TIME_MIN).then(|| (scaled / u128::from(span.0)) as u64)
+    }
+}
+
+/// What the current or next round is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// It sets the window.
+    Steady,
+    /// The rate has fallen. The round's whole time becomes the round trip.
+    Stretching,
+    /// The round has the smallest window, and its time becomes the round trip.
+    Draining,
 }
 
 /// A receipt's arrival, and the bytes that it has confirmed.
@@ -67,11 +95,12 @@ pub struct Window {
     measured_size: u64,
     measured_at: Nanos,
     round: Option<Round>,
-    /// The shortest round since the last fresh measurement, and when it ended.
+    phase: Phase,
     round_trip: Nanos,
-    round_trip_at: Nanos,
-    /// The current or next round is a fresh measurement.
-    is_draining: bool,
+    /// When the round trip was last measured with the smallest window.
+    drained_at: Nanos,
+    /// The highest rate since the round trip was last stretched, in bytes per second.
+    best_rate: u64,
     /// The wait for a receipt, while bytes are unconfirmed.
     waited: Nanos,
 }
@@ -91,8 +120,9 @@ impl Window {
             measured_at: now,
             round: None,
             round_trip: ROUND_TRIP_MAX,
-            round_trip_at: now,
-            is_draining: false,
+            drained_at: now,
+            phase: Phase::Steady,
+            best_rate: 0,
             waited: Nanos(0),
         }
     }
@@ -100,7 +130,7 @@ impl Window {
     #[inline]
     fn size(&self, now: Nanos) -> u64 {
         let size_min = 2 * self.step + INCREASE;
-        if self.is_draining {
+        if self.phase == Phase::Draining {
             return size_min;
         }
         let unused_ms = now.since(self.measured_at).0 / Nanos::from_millis(1).0;
@@ -150,33 +180,59 @@ impl Window {
             return;
         };
         assert!(round.sent_size <= self.sent_size, "a round covers only sent bytes");
-        let age = now.since(round.began_at);
         if self.confirmed_size >= round.sent_size {
-            if self.is_draining || age <= self.round_trip {
-                self.round_trip = age.min(ROUND_TRIP_MAX);
-                self.round_trip_at = now;
-            }
-            self.is_draining = false;
-            // A small round on a link that is not full is no reason to shrink.
-            let size = self.size_for(&round);
-            if size >= self.size(now) {
-                self.set_size(now, size);
-            }
-            return;
+            return self.on_complete(now, &round);
         }
         let last = Mark { at: now, size: self.confirmed_size };
         round.flow = Some((round.flow.map_or(last, |(first, _)| first), last));
-        if self.is_draining || self.queued_for(&round) <= QUEUE_TIME {
-            self.round = Some(round);
-            return;
+        self.round = Some(round);
+        if self.phase == Phase::Steady && self.queued_for(&round) > QUEUE_TIME {
+            self.on_late(now, &round);
         }
-        self.set_size(now, self.size_for(&round));
-        self.is_draining = now.since(self.round_trip_at).0 > ROUND_TRIP_LIFE * self.target().0;
     }
 
-    /// The time that a round should take on a full link.
-    fn target(&self) -> Nanos {
-        self.round_trip.after(QUEUE_TIME)
+    fn on_complete(&mut self, now: Nanos, round: &Round) {
+        let age = now.since(round.began_at).min(ROUND_TRIP_MAX);
+        match std::mem::replace(&mut self.phase, Phase::Steady) {
+            Phase::Steady => {
+                self.round_trip = self.round_trip.min(age);
+                self.best_rate = self.best_rate.max(round.rate().unwrap_or(0));
+                // A small round on a link that is not full is no reason to shrink.
+                let size = self.size_for(now, round);
+                if size >= self.size(now) {
+                    self.set_size(now, size);
+                }
+            }
+            Phase::Stretching => {
+                self.round_trip = age;
+                self.best_rate = round.rate().expect("a late round has a rate");
+            }
+            Phase::Draining => {
+                self.round_trip = age;
+                self.drained_at = now;
+                self.set_size(now, self.measured_size.min(self.size_at(self.best_rate) + INCREASE));
+            }
+        }
+    }
+
+    fn on_late(&mut self, now: Nanos, round: &Round) {
+        let rate = round.rate().expect("a late round has a rate");
+        if rate < self.best_rate - self.best_rate / 5 {
+            self.phase = Phase::Stretching;
+            return;
+        }
+        self.round = None;
+        self.best_rate = self.best_rate.max(rate);
+        self.set_size(now, self.size_for(now, round));
+        if now.since(self.drained_at) > ROUND_TRIP_LIFE {
+            self.phase = Phase::Draining;
+        }
+    }
+
+    /// What this rate delivers in the time that a round should take on a full link.
+    fn size_at(&self, rate: u64) -> u64 {
+        let target = self.round_trip.after(QUEUE_TIME);
+        (u128::from(rate) * u128::from(target.0) / u128::from(SECOND.0)) as u64
     }
 
     /// How long a round's bytes were seen to arrive beyond the round trip.
@@ -186,19 +242,20 @@ impl Window {
     }
 
     /// The window that a round's delivery calls for.
-    fn size_for(&self, round: &Round) -> u64 {
-        let doubled_size = 2 * (self.confirmed_size - round.confirmed_size);
-        let is_measurable = |(first, last): &(Mark, Mark)| last.at.since(first.at) > FLOW_TIME_MIN;
-        let Some((first, last)) = round.flow.filter(is_measurable) else {
-            return doubled_size + INCREASE;
+    fn size_for(&self, now: Nanos, round: &Round) -> u64 {
+        let delivered_size = self.confirmed_size - round.confirmed_size;
+        let is_quick =
+            now.since(round.began_at) <= self.round_trip.after(QUEUE_TIME).max(QUICK_TIME);
+        let size_max = delivered_size + if is_quick { delivered_size } else { delivered_size / 4 };
+        let Some(rate) = round.rate() else {
+            return size_max + INCREASE;
         };
-        let scaled = u128::from(last.size - first.size) * u128::from(self.target().0);
-        let mut size = (scaled / u128::from(last.at.since(first.at).0)) as u64;
+        let mut size = self.size_at(rate);
         // Without a queue, the rate may only reflect the window.
         if self.queued_for(round) <= FLOW_TIME_MIN {
             size += size / 4;
         }
-        size.min(doubled_size) + INCREASE
+        size.min(size_max) + INCREASE
     }
 
     fn set_size(&mut self, now: Nanos, size: u64) {

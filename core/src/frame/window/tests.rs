@@ -1,5 +1,8 @@
 use std::collections::VecDeque;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
+
 use super::super::receipt::Receipts;
 use super::*;
 
@@ -24,6 +27,9 @@ struct Tunnel {
     now: Nanos,
     bytes_per_ms: u64,
     round_trip: Nanos,
+    /// Each receipt takes up to this many milliseconds longer, but none overtakes another.
+    jitter_ms: u64,
+    rng: SplitMix64,
     /// The callee reads only at multiples of this many milliseconds.
     read_interval_ms: u64,
     connections: Vec<Connection>,
@@ -38,6 +44,8 @@ impl Tunnel {
             now: MS(0),
             bytes_per_ms,
             round_trip,
+            jitter_ms: 0,
+            rng: SplitMix64::seed_from_u64(1),
             read_interval_ms: 1,
             connections: Vec::new(),
             queue: VecDeque::new(),
@@ -88,7 +96,8 @@ impl Tunnel {
             }
             for it in &mut self.connections {
                 let due = it.receipts.take_due(now);
-                it.returning.extend(due.map(|receipt| (now.after(self.round_trip), receipt)));
+                let delay = self.round_trip.after(MS(self.rng.next_u64() % (self.jitter_ms + 1)));
+                it.returning.extend(due.map(|receipt| (now.after(delay), receipt)));
             }
         }
     }
@@ -125,14 +134,15 @@ fn a_link_of_any_speed_and_distance_is_full_and_its_queue_is_short() {
 
 #[test]
 fn connections_share_a_full_tunnel_and_its_delay_stays_below_the_election_timeout() {
-    let mut tunnel = Tunnel::new(300, MS(10));
-    tunnel.connect(u64::MAX);
-    tunnel.run(10_000);
-    (0..3).for_each(|_| tunnel.connect(u64::MAX));
-    for _ in 0..10 {
-        let (sizes, longest) = tunnel.run(60_000);
-        assert!(sizes.iter().all(|size| *size > 60_000 * 300 / 12), "{sizes:?}");
-        assert!(longest <= MS(2_200), "{longest:?}");
+    for (count, bytes_per_ms) in [(2, 300), (4, 300), (16, 300), (4, 10_000), (16, 10_000)] {
+        let mut tunnel = Tunnel::new(bytes_per_ms, MS(10));
+        tunnel.connect(u64::MAX);
+        tunnel.run(10_000);
+        (1..count).for_each(|_| tunnel.connect(u64::MAX));
+        let (sizes, longest) = tunnel.run(100_000);
+        let equal_size = 100_000 * bytes_per_ms / count;
+        assert!(sizes.iter().all(|size| *size > equal_size / 2), "{sizes:?}");
+        assert!(longest <= MS(1_700), "{count} connections: {longest:?}");
     }
 }
 
@@ -142,7 +152,7 @@ fn a_window_follows_a_link_that_becomes_slow_and_fast_again() {
     tunnel.connect(u64::MAX);
     tunnel.run(10_000);
     tunnel.bytes_per_ms = 100;
-    tunnel.run(2_000);
+    assert!(tunnel.run(22_000).1 <= MS(1_500));
     assert!(tunnel.run(10_000).1 <= MS(300));
     tunnel.bytes_per_ms = 100_000;
     tunnel.run(200);
@@ -150,14 +160,23 @@ fn a_window_follows_a_link_that_becomes_slow_and_fast_again() {
 }
 
 #[test]
-fn a_route_that_becomes_longer_is_not_taken_for_a_queue() {
-    let mut tunnel = Tunnel::new(10_000, MS(0));
-    tunnel.connect(u64::MAX);
-    tunnel.run(10_000);
-    tunnel.round_trip = MS(400);
-    tunnel.run(10_000);
-    let (sizes, _) = tunnel.run(20_000);
-    assert!(sizes[0] > 20_000 * 10_000 * 85 / 100, "{sizes:?}");
+fn a_route_that_becomes_longer_or_uneven_stays_full() {
+    // The round trip and the jitter of each half second.
+    let alternating = [(10, 0), (300, 0), (300, 0), (300, 0)];
+    for pattern in [&[(400, 0)][..], &[(150, 0)], &[(10, 400)], &[(10, 150)], &alternating] {
+        let mut tunnel = Tunnel::new(5_000, MS(10));
+        tunnel.connect(u64::MAX);
+        tunnel.run(10_000);
+        for period_count in [20, 120] {
+            let mut size = 0;
+            for (round_trip_ms, jitter_ms) in pattern.iter().cycle().take(period_count) {
+                (tunnel.round_trip, tunnel.jitter_ms) = (MS(*round_trip_ms), *jitter_ms);
+                size += tunnel.run(500).0[0];
+            }
+            let reached = size * 100 / (period_count as u64 * 500 * 5_000);
+            assert!(reached >= 80, "{pattern:?}: {reached} %");
+        }
+    }
 }
 
 #[test]

@@ -36,10 +36,10 @@ fn open_for_a_turn(bench: &mut Bench, room: u64) {
 }
 
 #[test]
-fn a_log_sends_the_blocks_that_fit_and_at_least_one() {
+fn a_log_sends_blocks_until_the_room_is_used_up() {
     let mut bench = lagging(10, 1_000);
     assert_eq!(bench.observe().counters.link_waits, 1);
-    for (room, matched) in [(1, 2), (3_900, 5), (u64::MAX, 11)] {
+    for (room, matched) in [(1, 2), (3_500, 6), (u64::MAX, 11)] {
         open_for_a_turn(&mut bench, room);
         bench.turns(100);
         assert_eq!(bench.matched(LAGGING), matched, "with a room of {room}");
@@ -78,10 +78,10 @@ fn two_lagging_logs_get_equal_bytes_whatever_their_blocks() {
     let mut bench = lagging(40, 1_000);
     bench.fill(QUIET, 0..5, 10_000);
     for _ in 0..5 {
-        open_for_a_turn(&mut bench, 11_000);
+        open_for_a_turn(&mut bench, 9_000);
     }
     let sizes = [(bench.matched(LAGGING) - 1) * 1_000, (bench.matched(QUIET) - 1) * 10_000];
-    assert!(sizes.iter().all(|it| (20_000..=30_000).contains(it)), "{sizes:?}");
+    assert!(sizes.iter().all(|it| (15_000..=30_000).contains(it)), "{sizes:?}");
 }
 
 #[test]

@@ -159,6 +159,22 @@ fn ten_round_trips_of_the_nearest_quorum_set_the_timeout() {
 }
 
 #[test]
+fn a_near_peer_sets_the_timeout_only_until_it_has_long_been_silent() {
+    let mut liveness = liveness();
+    let far = Nanos::from_millis(100);
+    for (peer, round_trip) in [(A, Nanos::from_micros(100)), (B, far)] {
+        let link = liveness.link(peer).unwrap();
+        link.round_trips.record_many(round_trip, SAMPLE_COUNT_MIN);
+        link.fastest.record(Nanos(0), round_trip);
+    }
+    liveness.link(A).unwrap().last_seen = Nanos(0);
+    assert!(liveness.maybe_retune(ELECTION_MAX));
+    assert!(liveness.timeouts().rtt < Nanos::from_millis(1), "a failover may be under way");
+    assert!(liveness.maybe_retune(ELECTION_MAX.after(RETUNE_INTERVAL)));
+    assert_near(liveness.timeouts().election, Nanos(10 * far.0));
+}
+
+#[test]
 fn stalls_raise_the_timeout() {
     let mut liveness = liveness();
     let now = Nanos::from_millis(1_000);

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{
-    BEATS_PER_TIMEOUT, ELECTION_IDLE, ELECTION_MAX, ELECTION_UNMEASURED, Liveness, RETUNE_INTERVAL,
-    SAMPLE_COUNT_MIN, WINDOW,
+    BEATS_PER_TIMEOUT, ELECTION_IDLE, ELECTION_MAX, ELECTION_UNMEASURED, Liveness, PeerLink,
+    RETUNE_INTERVAL, SAMPLE_COUNT_MIN, WINDOW,
 };
 use crate::frame::code::TimeoutReason;
 use crate::id::{Nanos, NodeId};
@@ -147,8 +147,14 @@ impl Liveness {
                 rtt,
             }
         };
+        // A near peer that has failed must not keep the timeout below the round trip to the remaining quorum.
+        // It counts until any failover is over.
+        let is_known = |link: &PeerLink| {
+            link.round_trips.count() >= SAMPLE_COUNT_MIN
+                && now.since(link.last_seen) <= ELECTION_MAX
+        };
         let round_trip = |node| match self.links.get(&node) {
-            Some(link) if link.round_trips.count() >= SAMPLE_COUNT_MIN => {
+            Some(link) if is_known(link) => {
                 link.without_retransmissions(link.round_trips.quantile(990))
             }
             _ if members.is_other(node) => UNKNOWN,
