@@ -22,5 +22,6 @@ duplicate_tests=(
     overload::                                                          # shard::overload
     requests::late_requests                                             # sim::requests
     racks::a_node_with_a_hung_disk                                      # shard::half_broken
+    catch_up_that_takes_a_detour                                        # transport::peers, shard::link_room
     certificate_has_expired_hands_over_its_logs                         # shard::expired_certificates
 )
