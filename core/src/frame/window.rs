@@ -19,6 +19,9 @@ use crate::id::Nanos;
 
 const SECOND: Nanos = Nanos::from_millis(1_000);
 
+/// The round trip until the handshake has measured it: the longest election timeout.
+const UNKNOWN: Nanos = Nanos::from_millis(3_000);
+
 /// A whole window can leave at once, and so cause a gap between heartbeats. Election timeouts adapt to gaps of this length.
 const QUEUE_TIME: Nanos = Nanos::from_millis(100);
 
@@ -96,6 +99,8 @@ pub struct Window {
     measured_at: Nanos,
     round: Option<Round>,
     phase: Phase,
+    /// The shortest round so far. The round trip of a far link is not limited by [`ROUND_TRIP_MAX`].
+    distance: Nanos,
     round_trip: Nanos,
     /// When the round trip was last measured with the smallest window.
     drained_at: Nanos,
@@ -119,7 +124,8 @@ impl Window {
             measured_size: INITIAL_SIZE,
             measured_at: now,
             round: None,
-            round_trip: ROUND_TRIP_MAX,
+            distance: UNKNOWN,
+            round_trip: UNKNOWN,
             drained_at: now,
             phase: Phase::Steady,
             best_rate: 0,
@@ -192,7 +198,9 @@ impl Window {
     }
 
     fn on_complete(&mut self, now: Nanos, round: &Round) {
-        let age = now.since(round.began_at).min(ROUND_TRIP_MAX);
+        let age = now.since(round.began_at);
+        self.distance = self.distance.min(age);
+        let age = age.min(ROUND_TRIP_MAX.max(self.distance));
         match std::mem::replace(&mut self.phase, Phase::Steady) {
             Phase::Steady => {
                 self.round_trip = self.round_trip.min(age);

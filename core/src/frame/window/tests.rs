@@ -133,6 +133,17 @@ fn a_link_of_any_speed_and_distance_is_full_and_its_queue_is_short() {
 }
 
 #[test]
+fn a_link_stays_busy_up_to_the_longest_round_trip_that_elections_allow() {
+    for round_trip_ms in [1_100, 2_500] {
+        let mut tunnel = Tunnel::new(1_000, MS(round_trip_ms));
+        tunnel.connect(u64::MAX);
+        tunnel.run(60_000);
+        let (sizes, _) = tunnel.run(120_000);
+        assert!(sizes[0] > 120_000 * 1_000 * 2 / 5, "{round_trip_ms} ms: {sizes:?}");
+    }
+}
+
+#[test]
 fn connections_share_a_full_tunnel_and_its_delay_stays_below_the_election_timeout() {
     for (count, bytes_per_ms) in [(2, 300), (4, 300), (16, 300), (4, 10_000), (16, 10_000)] {
         let mut tunnel = Tunnel::new(bytes_per_ms, MS(10));
