@@ -354,7 +354,7 @@ impl Swarm {
         self.seed % 17 == 16
     }
 
-    /// The bytes in flight at which a link between nodes has no room, if the hosts report that.
+    /// The bytes in flight at which a link between nodes has no room during a burst, if the hosts report that.
     pub(crate) fn link_window(&self) -> Option<u64> {
         match self.seed % 19 {
             15 | 16 => Some(64 << 10),
