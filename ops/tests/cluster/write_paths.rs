@@ -48,9 +48,10 @@ impl Workload {
     }
 
     async fn append(self, endpoints: Vec<String>, offsets: Range<u64>) {
-        let builder = Client::builder().endpoints(endpoints);
-        let builder = builder.append_timeout(2 * HANG_TIMEOUT);
-        let client = builder.request_timeout(HANG_TIMEOUT).connect().await.unwrap();
+        self.append_with(&connect(endpoints).await, offsets).await;
+    }
+
+    async fn append_with(self, client: &Client, offsets: Range<u64>) {
         let mut pending = VecDeque::new();
         for offset in offsets.clone() {
             for log in 0..self.log_count {
@@ -65,6 +66,11 @@ impl Workload {
             }
         }
     }
+}
+
+async fn connect(endpoints: Vec<String>) -> Client {
+    let builder = Client::builder().endpoints(endpoints).append_timeout(2 * HANG_TIMEOUT);
+    builder.request_timeout(HANG_TIMEOUT).connect().await.unwrap()
 }
 
 /// Fields are dropped in order: nodes end before their disks are unmounted.
@@ -131,7 +137,16 @@ impl Campaign {
         self.offsets.end = offsets.end;
         let watched = victims.first().copied().unwrap_or(0);
         let before = self.files(watched, "");
-        let load = std::thread::spawn(move || block_on(workload.append(endpoints, offsets)));
+        let (connected, connection) = std::sync::mpsc::channel();
+        let load = std::thread::spawn(move || {
+            block_on(async {
+                let client = connect(endpoints).await;
+                connected.send(()).unwrap();
+                workload.append_with(&client, offsets).await;
+            });
+        });
+        // A client cannot start while all nodes are down.
+        connection.recv().unwrap();
         while !load.is_finished() && self.files(watched, "") == before {
             std::thread::sleep(Duration::from_millis(1));
         }
