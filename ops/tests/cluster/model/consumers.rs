@@ -21,7 +21,7 @@ use ringwood_testing::kafka::{commits, fetch, text};
 use super::coverage::{Count, Reader};
 use super::data::pick;
 use super::kafka::{Connection, check_fetched, partition_of};
-use super::{Era, LOGS, TIMEOUT, World, lock};
+use super::{Era, LOGS, TIMEOUT, TOPICS, World, lock};
 
 const GROUP: &str = "group";
 
@@ -173,11 +173,24 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
     }
 }
 
+/// Version 0 of the consumer protocol's subscription, without user data.
+fn subscription(topics: &[(&str, &[&str])]) -> Vec<u8> {
+    let mut bytes = [&[0, 0][..], &(topics.len() as i32).to_be_bytes()].concat();
+    for (name, _) in topics {
+        bytes.extend((name.len() as i16).to_be_bytes());
+        bytes.extend(name.bytes());
+    }
+    bytes.extend((-1_i32).to_be_bytes());
+    bytes
+}
+
 struct Member<'a> {
     coordinator: Connection<'a>,
     id: StrBytes,
     /// `None` while it must join.
     generation: Option<i32>,
+    /// With the classic protocol, it subscribes to the first so many of [`TOPICS`].
+    topic_count: usize,
     /// Its id while it uses the `consumer` protocol.
     consumer_id: Option<String>,
     /// The commits without an answer, which may take effect at any time.
@@ -203,7 +216,7 @@ impl Member<'_> {
     fn join(&mut self) -> Result<(), String> {
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(text("range"))
-            .with_metadata((&b"\0\0\0\0\0\x01\0\x01a\xff\xff\xff\xff"[..]).into());
+            .with_metadata(subscription(&TOPICS[..self.topic_count]).into());
         // As a static member, it need not wait for its earlier self to expire.
         let request = JoinGroupRequest::default()
             .with_group_id(text(GROUP))
@@ -327,6 +340,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
         coordinator: Connection::new(world, 0),
         id: text(""),
         generation: None,
+        topic_count: 1,
         consumer_id: None,
         unanswered: Vec::new(),
     };
@@ -389,6 +403,8 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
         std::thread::sleep(Duration::from_millis(50));
     }
     world.read_to_end(log, step);
+    // Without a rebalance since a topic was recreated, a commit for that topic would count as outdated.
+    (member.topic_count, member.generation) = (TOPICS.len(), None);
     world.read_whole_logs(Reader::Member, |log, from| {
         world.persist("the group", |_| {
             member.stay(&mut rng)?;
