@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringwood_core::limits::RECORD_SIZE_MAX;
 
 use super::coverage::{Count, Reader};
 use super::data::Record;
@@ -101,12 +100,6 @@ impl Batch {
 
     pub(super) fn size(&self) -> usize {
         self.records.iter().map(Record::size).sum()
-    }
-
-    /// How often its bytes may count toward a size limit. A change of leader or members makes a client send
-    /// the fragments of a large append again, and the abandoned ones stay in the log.
-    fn copy_count(&self) -> u64 {
-        if self.size() > RECORD_SIZE_MAX { 2 } else { 1 }
     }
 }
 
@@ -316,10 +309,8 @@ impl Reference {
             // Records that were gone while this one was still there cannot have pushed it out.
             let later = log.records.range(offset + 1..).map(|it| it.1);
             let later = later.filter(|it| it.cleaned_at.is_none_or(|at| at >= placed.seen_at));
-            let pending =
-                self.pending(name).map(|it| it.0.copy_count() * (it.1 + BATCH_OVERHEAD) as u64);
-            let later = later.map(|it| (it.batch.sent_at, it.batch.copy_count() * it.size_max));
-            let later = Vec::from_iter(later);
+            let pending = self.pending(name).map(|it| (it.1 + BATCH_OVERHEAD) as u64);
+            let later = Vec::from_iter(later.map(|it| (it.batch.sent_at, it.size_max)));
             let other_size = LOG_OVERHEAD + pending.sum::<u64>();
             let size_at = |time| {
                 other_size + later.iter().filter(|it| it.0 <= time).map(|it| it.1).sum::<u64>()
