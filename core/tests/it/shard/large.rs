@@ -257,6 +257,36 @@ fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly(
 }
 
 #[test]
+fn a_size_limit_counts_the_fragments_that_a_move_has_made_the_client_send_again() {
+    for (moves, expected_start) in [(false, 0), (true, 1)] {
+        let mut log = Log::new(5);
+        log.cluster.alter(log.group, |log, _| {
+            log.retention = Some(Retention { bytes: Some(5 * SIZE_MAX as u64 / 4), seconds: None });
+            log.granularity.bytes = Some(FRAGMENT_SIZE as u64);
+        });
+        assert_eq!(log.append(0, 100), Ok(0));
+        let (mut writer, leader) = (Remote::new(1, LONG), log.cluster.leader(log.group));
+        let fragment_count = |it: &mut Cluster| it.nodes[leader].observe().counters.fragments;
+        writer.submit(log.cluster.now, log.group, 1, records(1, SIZE_MAX), Options::default());
+        log.cluster.until("most fragments", |cluster| {
+            writer.turn(cluster);
+            fragment_count(cluster) >= 7
+        });
+        if moves {
+            log.move_to(&[leader, 3]);
+        }
+        log.cluster.until("the result", |cluster| {
+            writer.turn(cluster);
+            !writer.results.is_empty()
+        });
+        log.cluster.run(3_000);
+        assert_eq!(fragment_count(&mut log.cluster), if moves { 7 + 11 } else { 11 });
+        assert_eq!(log.start(), expected_start);
+        assert_eq!(log.read(1), Ok([(1, (1, SIZE_MAX))].into()));
+    }
+}
+
+#[test]
 fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
     let (mut large_count, mut unknown_count) = (0, 0);
     for seed in crate::environment::seeds(3) {
