@@ -12,10 +12,10 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, FetchResponse, JoinGroupRequest, ListOffsetsRequest,
-    OffsetCommitRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, ConsumerProtocolSubscription, FetchResponse, JoinGroupRequest,
+    ListOffsetsRequest, OffsetCommitRequest, SyncGroupRequest,
 };
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Encodable as _, StrBytes};
 use ringwood_testing::kafka::{commits, fetch, text};
 
 use super::coverage::{Count, Reader};
@@ -175,12 +175,9 @@ pub(super) fn consume_widely(world: &World, mut rng: Rng) {
 
 /// Version 0 of the consumer protocol's subscription, without user data.
 fn subscription(topics: &[(&str, &[&str])]) -> Vec<u8> {
-    let mut bytes = [&[0, 0][..], &(topics.len() as i32).to_be_bytes()].concat();
-    for (name, _) in topics {
-        bytes.extend((name.len() as i16).to_be_bytes());
-        bytes.extend(name.bytes());
-    }
-    bytes.extend((-1_i32).to_be_bytes());
+    let names = topics.iter().map(|it| text(it.0)).collect();
+    let mut bytes = vec![0, 0];
+    ConsumerProtocolSubscription::default().with_topics(names).encode(&mut bytes, 0).unwrap();
     bytes
 }
 
