@@ -179,8 +179,8 @@ impl<'a> Operator<'a> {
                 }
                 13..15 if !self.backups.is_empty() => self.drill(),
                 15 if mix.recreations => self.recreate_topic(),
-                16 if mix.member_changes && is_new => self.replace_node(),
-                17 if is_new => self.reassign(),
+                16 if mix.member_changes && is_new => self.change_members(Self::replace_node),
+                17 if is_new => self.change_members(Self::reassign),
                 18 | 19 => self.move_coordinator(),
                 20 if is_new && !mix.full_disks && self.fault.is_none() => self.flood(),
                 23.. if is_new && binary() == current() => self.replace_archive(),
@@ -203,11 +203,17 @@ impl<'a> Operator<'a> {
             Count::Drills if !self.backups.is_empty() => self.drill(),
             Count::Backups | Count::Drills => self.start_backup(),
             Count::Recreations => self.recreate_topic(),
-            Count::Replacements => self.replace_node(),
+            Count::Replacements => self.change_members(Self::replace_node),
             Count::Rehearsals => self.rehearse_recovery(),
             Count::Spans => self.share_files(),
             fault => self.cause(fault),
         }
+    }
+
+    fn change_members(&mut self, action: fn(&mut Self)) {
+        self.world.reference().set_changes_members(true);
+        action(self);
+        self.world.reference().set_changes_members(false);
     }
 
     fn check_nodes(&mut self) {
@@ -241,6 +247,9 @@ impl<'a> Operator<'a> {
 
     fn cause(&mut self, fault: Count) {
         self.world.count(fault);
+        if matches!(fault, Count::KillsOfAll | Count::Kills | Count::Pauses | Count::HungDisks) {
+            self.world.reference().interrupt();
+        }
         let name = self.any_node();
         let fleet = self.cluster.fleet();
         self.fault = Some(match fault {
@@ -317,6 +326,7 @@ impl<'a> Operator<'a> {
         self.heal();
         let name = self.old_nodes.remove(0);
         self.world.note(format_args!("upgrade {name}"));
+        self.world.reference().interrupt();
         self.cluster.fleet().running.remove(&name).unwrap().end();
         self.serve(&name);
         if self.old_nodes.is_empty() {
@@ -382,6 +392,7 @@ impl<'a> Operator<'a> {
             let log = reference.log(name);
             let before = self.rng.u64(..=log.end());
             log.trimmed_to = log.trimmed_to.max(before);
+            reference.interrupt();
             before
         };
         self.world.note(format_args!("trim {name} before {before}"));

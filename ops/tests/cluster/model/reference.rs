@@ -89,6 +89,10 @@ pub(super) struct Reference {
     batches: Vec<(Arc<Batch>, usize)>,
     /// The batches without an acknowledgement. They may be stored at any time.
     pending: BTreeSet<usize>,
+    /// The batches that were pending when the operator interrupted appends.
+    interrupted: BTreeSet<usize>,
+    /// The operator is changing members, which can interrupt an append at any moment.
+    changes_members: bool,
     /// What readers have checked, with the numbers of the batches and transactions and the timestamps of the records.
     pub(super) checked: BTreeSet<(Count, usize)>,
 }
@@ -151,8 +155,27 @@ impl Reference {
             sent_at: Instant::now(),
         });
         self.pending.insert(batch.number);
+        if self.changes_members {
+            self.interrupt();
+        }
         self.batches.push((Arc::clone(&batch), batch.size()));
         batch
+    }
+
+    /// Call it before a trim, or before a node stops answering.
+    pub(super) fn interrupt(&mut self) {
+        self.interrupted.extend(&self.pending);
+    }
+
+    pub(super) fn set_changes_members(&mut self, changes_members: bool) {
+        self.changes_members = changes_members;
+        self.interrupt();
+    }
+
+    /// How often a batch may count toward a size limit. An interrupted large append leaves abandoned fragments.
+    fn copy_count(&self, batch: &Batch) -> u64 {
+        let is_large = || batch.records.iter().any(Record::is_large);
+        if self.interrupted.contains(&batch.number) && is_large() { 2 } else { 1 }
     }
 
     /// The batch is sent compressed. Compaction may keep it a little larger.
@@ -309,8 +332,12 @@ impl Reference {
             // Records that were gone while this one was still there cannot have pushed it out.
             let later = log.records.range(offset + 1..).map(|it| it.1);
             let later = later.filter(|it| it.cleaned_at.is_none_or(|at| at >= placed.seen_at));
-            let pending = self.pending(name).map(|it| (it.1 + BATCH_OVERHEAD) as u64);
-            let later = Vec::from_iter(later.map(|it| (it.batch.sent_at, it.size_max)));
+            let pending = self
+                .pending(name)
+                .map(|it| self.copy_count(&it.0) * (it.1 + BATCH_OVERHEAD) as u64);
+            let later =
+                later.map(|it| (it.batch.sent_at, self.copy_count(&it.batch) * it.size_max));
+            let later = Vec::from_iter(later);
             let other_size = LOG_OVERHEAD + pending.sum::<u64>();
             let size_at = |time| {
                 other_size + later.iter().filter(|it| it.0 <= time).map(|it| it.1).sum::<u64>()
