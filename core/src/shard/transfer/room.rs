@@ -181,3 +181,87 @@ impl Links for LogLinks<'_> {
         peer.assert_valid();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOW: NodeId = NodeId(2);
+    const OTHER: NodeId = NodeId(3);
+    const FIRST: Slot = Slot::at(0);
+    const SECOND: Slot = Slot::at(1);
+
+    fn rooms(data: u64, bulk: u64) -> Rooms {
+        let mut rooms = Rooms::default();
+        rooms.on_report(SLOW, Lane::Data, data);
+        rooms.on_report(SLOW, Lane::Bulk, bulk);
+        rooms
+    }
+
+    fn free(rooms: &mut Rooms, peer: NodeId) -> (u64, u64) {
+        (rooms.of(FIRST).room(peer), rooms.bulk_room(peer))
+    }
+
+    #[test]
+    fn sent_bytes_take_room_from_their_own_lane_until_they_are_handed_over() {
+        let mut rooms = rooms(100, 50);
+        for (left, size) in [((90, 45), 10), ((60, 30), 30), ((0, 0), 100)] {
+            for peer in [SLOW, OTHER] {
+                rooms.of(SECOND).on_sent(peer, size);
+                rooms.on_chunk_sent(peer, size / 2);
+            }
+            assert_eq!(free(&mut rooms, SLOW), left);
+            assert_eq!(free(&mut rooms, OTHER), (u64::MAX, u64::MAX));
+        }
+        rooms.on_handed_over();
+        assert_eq!(free(&mut rooms, SLOW), (100, 50));
+    }
+
+    #[test]
+    fn a_turn_needs_both_room_and_a_waiting_log() {
+        assert!(!rooms(1, 0).has_turn());
+        let mut rooms = rooms(0, 1);
+        (0..2).for_each(|_| rooms.of(FIRST).wait(SLOW, 10));
+        assert_eq!(rooms.wait_count, 1);
+        assert!(!rooms.has_turn() && rooms.begin_turn().is_none());
+
+        rooms.on_report(SLOW, Lane::Data, 5);
+        assert!(rooms.has_turn());
+        assert_eq!([FIRST, SECOND].map(|it| rooms.of(it).room(SLOW)), [0, 5]);
+        assert_eq!(rooms.begin_turn().map(|it| it.slot()), Some(FIRST));
+        assert_eq!(rooms.of(FIRST).room(SLOW), 5);
+        assert!(!rooms.has_turn());
+    }
+
+    #[test]
+    fn a_log_is_charged_for_what_it_has_sent_in_its_own_turn() {
+        const UNIT: u64 = 10_000;
+        let mut rooms = rooms(u64::MAX, 0);
+        rooms.of(SECOND).on_sent(SLOW, 100 * UNIT);
+        [FIRST, SECOND].into_iter().for_each(|it| rooms.of(it).wait(SLOW, UNIT));
+        let mut counts = [0, 0];
+        for _ in 0..40 {
+            let turn = rooms.begin_turn().unwrap();
+            let (slot, is_first) = (turn.slot(), turn.slot() == FIRST);
+            rooms.of(slot).on_sent(SLOW, if is_first { 3 * UNIT } else { UNIT });
+            rooms.end_turn(turn);
+            rooms.of(slot).wait(SLOW, UNIT);
+            counts[usize::from(!is_first)] += 1;
+        }
+        assert!((9..=11).contains(&counts[0]), "{counts:?}");
+    }
+
+    #[test]
+    fn a_removed_log_or_peer_is_forgotten_and_the_others_are_not() {
+        let mut rooms = rooms(7, 8);
+        [FIRST, SECOND].into_iter().for_each(|it| rooms.of(it).wait(SLOW, 10));
+        rooms.remove_group(FIRST);
+        assert_eq!(rooms.begin_turn().map(|it| it.slot()), Some(SECOND));
+        assert!(!rooms.has_turn());
+
+        rooms.retain(&[SLOW]);
+        assert_eq!(free(&mut rooms, SLOW), (7, 8));
+        rooms.retain(&[OTHER]);
+        assert_eq!(free(&mut rooms, SLOW), (u64::MAX, u64::MAX));
+    }
+}
