@@ -114,11 +114,24 @@ fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     eventually("the metrics are fresh", || read() >= 30e6);
     assert!(read() < 36e6, "{} bytes", read());
 
+    // A fetch that does not wait checks the log, and so sees a trim at once.
     request = fetch("t", &[0; 3], 1000);
     assert!(consume(&mut raw, &mut request)[2] < 10);
     brokers.fleet.run("log trim t-2 --before 3000");
-    let response = raw.call(12, &request).responses.remove(0);
+    let response = raw.call(12, &request.with_max_wait_ms(0)).responses.remove(0);
     assert_eq!(response.partitions[2].error_code, 1, "out of range");
+
+    // A fetch that waits can overtake the news of the trim. It must not go on through the rest of the block.
+    request = fetch("t", &[0; 2], 1000);
+    assert!(consume(&mut raw, &mut request)[1] < 10);
+    brokers.fleet.run("log trim t-1 --before 3000");
+    eventually("the offset is out of range", || {
+        let found = raw.call(12, &request).responses.remove(0).partitions.remove(1);
+        let offset = &mut request.topics[0].partitions[1].fetch_offset;
+        *offset += records(&found).len() as i64;
+        assert!(*offset < 3000, "all trimmed records were delivered");
+        found.error_code == 1
+    });
 }
 
 /// The sizes of the batches in a partition's records.
