@@ -2,6 +2,9 @@
 //!
 //! A date that replicas share is stored as [`Dates::latest`], and later compared with [`Dates::earliest`].
 //! While a majority of the clocks is right, the true time is between the two, so no age is overstated.
+//!
+//! Whatever a node decides alone goes by its [`Agreement`] with the peers that it hears: certificates, tokens,
+//! and the dates of a log with one replica.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +45,19 @@ impl Dates {
         Self { latest: advance(self.latest, elapsed), ..self }
     }
 
+    /// The bounds of a single clock also include the node's [agreed time](Agreement::time).
+    #[must_use]
+    pub fn including(self, agreed: Option<u64>) -> Self {
+        let Some(time) = agreed.filter(|_| !self.is_confirmed) else {
+            return self;
+        };
+        Self {
+            earliest: self.earliest.min(time),
+            latest: self.latest.max(time),
+            is_confirmed: true,
+        }
+    }
+
     /// Whether a stored date came from a clock that was ahead, and should be replaced with `latest`. A single
     /// clock cannot tell, because it may be behind itself.
     #[must_use]
@@ -52,6 +68,32 @@ impl Dates {
 
 pub(crate) fn advance(time: u64, elapsed: Nanos) -> u64 {
     time.saturating_add(elapsed.0 / 1_000_000)
+}
+
+/// A time on which several clocks have agreed. The monotonic clock advances it, so no jump of the wall clock moves it.
+/// The default has expired.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Agreement {
+    /// The agreed time minus the monotonic clock, in milliseconds. It wraps.
+    pub offset: u64,
+    pub expires_at: Nanos,
+}
+
+impl Agreement {
+    fn new(now: Nanos, time: u64) -> Self {
+        Self { offset: time.wrapping_sub(advance(0, now)), expires_at: now.after(REPORT_TTL) }
+    }
+
+    /// `own`, unless that clock is wrong. `None` once the agreement has expired.
+    #[must_use]
+    pub fn time(self, now: Nanos, own: u64) -> Option<u64> {
+        let agreed = self.offset.wrapping_add(advance(0, now));
+        (now < self.expires_at).then(|| if agree(agreed, own) { own } else { agreed })
+    }
+}
+
+fn agree(time: u64, other: u64) -> bool {
+    time.abs_diff(other) < SKEW_MAX_MS
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -154,6 +196,19 @@ impl Clocks {
             }
             dates => dates,
         }
+    }
+
+    /// The agreement on the time of most clocks, including `own`. The `last` one decides between `own` and a single
+    /// peer, and stays as it is if no two clocks agree.
+    #[must_use]
+    pub fn renew(&self, now: Nanos, own: u64, last: Agreement) -> Agreement {
+        let time = match Vec::from_iter(self.times(now, own))[..] {
+            [] => None,
+            [peer] if agree(peer, own) => Some(own),
+            [peer] => last.time(now, own).filter(|it| *it == own || agree(*it, peer)),
+            _ => Some(own.saturating_add_signed(self.correction(now, own) * 1000)),
+        };
+        time.map_or(last, |time| Agreement::new(now, time))
     }
 
     /// The seconds to add to `own` if most clocks, including `own`, show it to be wrong. If four or more clocks

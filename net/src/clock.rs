@@ -1,8 +1,9 @@
 //! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
+use ringwood_core::clocks::Agreement;
 use ringwood_core::id::{Nanos, UnixSeconds};
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -25,18 +26,35 @@ pub fn date() -> UnixSeconds {
     UnixSeconds(date_millis() / 1000)
 }
 
-/// Seconds to add to the wall clock. All nodes of a process share that clock.
-static CORRECTION: AtomicI64 = AtomicI64::new(0);
+/// The fields of the latest agreement on the time. All nodes of a process share its clocks.
+static AGREED_OFFSET: AtomicU64 = AtomicU64::new(0);
+static AGREED_UNTIL: AtomicU64 = AtomicU64::new(0);
 
-/// The date for certificates and catalog entries: that of a node's peers, if they show its own to be wrong.
+pub(crate) fn set_agreement(agreement: Agreement) {
+    AGREED_OFFSET.store(agreement.offset, Ordering::Relaxed);
+    AGREED_UNTIL.store(agreement.expires_at.0, Ordering::Release);
+}
+
+/// Its offset is at least as recent as its expiry.
+pub(crate) fn agreement() -> Agreement {
+    let expires_at = Nanos(AGREED_UNTIL.load(Ordering::Acquire));
+    Agreement { offset: AGREED_OFFSET.load(Ordering::Relaxed), expires_at }
+}
+
+/// Milliseconds since 1970 for certificates, tokens and stored dates: the time of a node's peers, if they show
+/// its own to be wrong.
+#[doc(hidden)]
+#[must_use]
+pub fn agreed_millis() -> u64 {
+    let own = date_millis();
+    agreement().time(now(), own).unwrap_or(own)
+}
+
+/// The same in seconds.
 #[doc(hidden)]
 #[must_use]
 pub fn agreed_date() -> UnixSeconds {
-    UnixSeconds(date().0.saturating_add_signed(CORRECTION.load(Ordering::Relaxed)))
-}
-
-pub(crate) fn set_correction(seconds: i64) {
-    CORRECTION.store(seconds, Ordering::Relaxed);
+    UnixSeconds(agreed_millis() / 1000)
 }
 
 pub(crate) fn date_millis() -> u64 {

@@ -12,7 +12,7 @@ use super::{
     Share, Slab, SpanPart,
 };
 use crate::archive::{Import, ImportError, Imported, Offer};
-use crate::clocks::Clocks;
+use crate::clocks::{Agreement, Clocks};
 use crate::frame::code::RefusedReason;
 use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
@@ -44,6 +44,8 @@ pub enum Event<'a> {
     Learn(v2::ClusterState),
     /// The node has read the catalog to its end. Retention needs the settings of this revision.
     CatalogRead(u64),
+    /// The node's latest agreement on the time. It is due with each `Input::Date`, and before `CatalogRead`.
+    Agreement(Agreement),
     /// Due at least once a second while clients refuse the node's certificate. The shard hands over its logs.
     CertificateExpired,
     /// A peer's frame is arriving over a slow link.
@@ -124,6 +126,7 @@ impl Shard {
             | Event::Slab(_)
             | Event::CannotShare
             | Event::SlowFrame
+            | Event::Agreement(_)
             | Event::LinkRoom(..)
             | Event::SharedUsage(_)
             | Event::Expanded(..)
@@ -176,6 +179,7 @@ impl Shard {
             }
             Event::Learn(state) => self.peers().learn(state),
             Event::CatalogRead(revision) => self.requests.settings = Settings::Needs(revision),
+            Event::Agreement(agreement) => self.cx.set_agreement(agreement),
             Event::CertificateExpired if !self.is_open() => {}
             Event::CertificateExpired => self.peers().report_expired_certificate(),
             Event::Rebalance => {

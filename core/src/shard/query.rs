@@ -8,7 +8,7 @@ use crate::archive::Tier;
 use crate::frame::v2::ClusterState;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::arena::Region;
-use crate::topology::{ReplicaEnd, ReplicaSummary};
+use crate::topology::{ReplicaEnd, ReplicaSummary, Settings};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a>(&'a Shard);
@@ -102,15 +102,20 @@ impl<'a> Query<'a> {
                 let from = archived.map_or(group.start().0, |it| it.end());
                 let (cx, members) = (&self.0.cx, group.raft().membership());
                 let voters = group.raft().configuration();
+                // A node that has not read the catalog may be about to hear that its clock is wrong.
+                let has_started = self.0.requests.settings != Settings::Unconfirmed;
+                let dates = cx
+                    .time()
+                    .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members))
+                    .map(|dates| dates.including(cx.agreed_time()))
+                    .filter(|dates| dates.is_confirmed || has_started);
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),
                     archive: topology.archive.as_ref().map_or(0, |it| it.id),
                     origin: topology.archive_origin(),
                     archived,
-                    dates: cx
-                        .time()
-                        .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members)),
+                    dates,
                     pending: from..group.end_offset().0,
                     pending_size: group.unarchived_size(),
                     is_urgent: self.0.requests.wanted_local_start(slot).0 > from,

@@ -1,12 +1,16 @@
 //! Gives other threads the [time of a log's replicas](ringwood_core::clocks).
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
-use ringwood_core::clocks::{self, Clocks, Dates};
+use ringwood_core::clocks::{self, Agreement, Clocks, Dates};
 use ringwood_core::id::NodeId;
+use ringwood_core::topology::CATALOG;
 use tokio::time::sleep;
 
 use super::Control;
@@ -16,29 +20,44 @@ use crate::threading::lock;
 /// An answer counts for 10 s.
 const ASK_INTERVAL: Duration = Duration::from_secs(3);
 
+#[derive(Debug, Default)]
+struct State {
+    peers: Clocks,
+    agreement: Agreement,
+}
+
 /// The peers' clocks, as all shards of a node have read them.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct NodeClocks {
     me: NodeId,
-    peers: Arc<Mutex<Clocks>>,
+    state: Arc<Mutex<State>>,
 }
 
 impl NodeClocks {
     pub(super) fn new(me: NodeId) -> Self {
-        Self { me, peers: Arc::default() }
+        Self { me, state: Arc::default() }
     }
 
     pub(super) fn merge(&self, clocks: Clocks) {
-        let mut peers = lock(&self.peers);
+        let State { peers, agreement } = &mut *lock(&self.state);
         peers.merge(clocks);
-        clock::set_correction(peers.correction(clock::now(), clock::date_millis()));
+        let renewed = peers.renew(clock::now(), clock::date_millis(), *agreement);
+        if std::mem::replace(agreement, renewed) != renewed {
+            clock::set_agreement(renewed);
+        }
+    }
+
+    fn has_agreement(&self) -> bool {
+        lock(&self.state).agreement.time(clock::now(), clock::date_millis()).is_some()
     }
 
     /// `None` while too few of the voters have reported.
     #[must_use]
     pub fn dates(&self, voters: &[NodeId]) -> Option<Dates> {
-        lock(&self.peers).dates(clock::now(), self.me, clock::date_millis(), voters)
+        let State { peers, agreement } = &*lock(&self.state);
+        let (now, own) = (clock::now(), clock::date_millis());
+        Some(peers.dates(now, self.me, own, voters)?.including(agreement.time(now, own)))
     }
 }
 
@@ -47,20 +66,34 @@ impl Control {
     pub(super) async fn ask_for_time(&self) {
         loop {
             let sources = clocks::sources(&self.published(), self.me());
-            let asked_at = clock::now();
-            let keep = |node, answer: io::Result<(String, u64)>| {
-                let mut clocks = Clocks::default();
-                if let Ok((_, time)) = answer {
-                    clocks.add(clock::now(), node, time, asked_at);
-                }
-                self.shared.clocks.merge(clocks);
-            };
-            let asking = async {
-                if !sources.is_empty() {
-                    self.ask_each(sources, Local::Clock, keep).await;
-                }
-            };
-            tokio::join!(asking, sleep(ASK_INTERVAL));
+            tokio::join!(self.read_clocks(sources), sleep(ASK_INTERVAL));
+        }
+    }
+
+    /// Returns once this node has an agreement on the time, or has asked the catalog's voters in vain.
+    pub(super) async fn await_agreement(&self) {
+        let voters = self.published().logs.get(&CATALOG).map(|it| it.voters.to_vec());
+        let others = voters.into_iter().flatten().filter(|it| *it != self.me());
+        let mut reading = pin!(self.read_clocks(others.collect()));
+        let clocks = &self.shared.clocks;
+        poll_fn(|cx| {
+            let is_done = reading.as_mut().poll(cx).is_ready() || clocks.has_agreement();
+            if is_done { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    async fn read_clocks(&self, nodes: Vec<NodeId>) {
+        let asked_at = clock::now();
+        let keep = |node, answer: io::Result<(String, u64)>| {
+            let mut clocks = Clocks::default();
+            if let Ok((_, time)) = answer {
+                clocks.add(clock::now(), node, time, asked_at);
+            }
+            self.shared.clocks.merge(clocks);
+        };
+        if !nodes.is_empty() {
+            self.ask_each(nodes, Local::Clock, keep).await;
         }
     }
 }

@@ -47,10 +47,11 @@ impl Control {
         }
     }
 
-    /// Lets retention and compaction begin. Their settings may have changed while the node was down.
+    /// Lets retention and compaction begin. Their settings may have changed while the node was down, and so may its clock.
     pub(super) async fn confirm_settings(&self) {
         if self.published().has_catalog() {
             self.await_catalog().await;
+            self.await_agreement().await;
         }
         let revision = self.catalog().settings_revision();
         self.shared.cleaning.confirm_settings(revision);

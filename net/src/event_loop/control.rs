@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 
 use super::EventLoop;
 use super::buffers::Task;
+use crate::clock;
 use crate::config::catalog_file::lost_node_files;
 use crate::transport::conn;
 
@@ -213,7 +214,10 @@ impl EventLoop {
                     self.tell(now, Event::Topology(Arc::clone(&topology)));
                     self.follow_topology(now, &topology);
                 }
-                Command::CatalogRead(revision) => self.tell(now, Event::CatalogRead(revision)),
+                Command::CatalogRead(revision) => {
+                    self.tell(now, Event::Agreement(clock::agreement()));
+                    self.tell(now, Event::CatalogRead(revision));
+                }
                 Command::Access(reply) => {
                     self.update_guard(Arc::clone(self.connections.guard.topology()));
                     self.share_cluster_state(now);

@@ -232,7 +232,8 @@ async fn reload(security: &Security) {
         let expiries = tls.expiries();
         let watched = [("certificate", Some(expiries.own)), ("CA", expiries.ca)];
         for ((what, expiry), warned_at) in watched.into_iter().zip(&mut warned_at) {
-            if let Some(expiry) = expiry.filter(|it| it.is_near(clock::date().0.cast_signed()))
+            if let Some(expiry) =
+                expiry.filter(|it| it.is_near(clock::agreed_date().0.cast_signed()))
                 && warned_at.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
             {
                 *warned_at = Some(Instant::now());

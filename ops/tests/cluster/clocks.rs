@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use ringwood_testing::http::scrape;
+use ringwood_testing::kafka::{Raw, record};
 use ringwood_testing::{
     Fleet, eventually, feed, skip_journal_fill, start, stderr, succeed, unused_address,
 };
@@ -21,7 +22,7 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
 }
 
 /// Starts a node whose clock is behind by as many days as the file `days-behind` has bytes.
-fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+pub(crate) fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = fleet.dir("clocks.so");
     let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
@@ -51,6 +52,17 @@ fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
     fleet.await_overview("the entry has the peers' date", |it| {
         it.operations.iter().map(|it| it.started_at).min() > Some(day_ago)
     });
+
+    // Once n2's report has expired, n1 has only the clock of n3 to compare with.
+    fleet.kill("n2");
+    eventually("n1 raises the alarm too", || {
+        let mut status = fleet.command("status");
+        String::from_utf8_lossy(&feed(&mut status, b"").stdout).contains("60 days ahead")
+    });
+    crate::security::serve(&mut fleet, "n2", "--tls-cert certs/n2.crt --no-balance");
+    fleet.kill("n1");
+    fleet.feed("append first", "2\n");
+    assert_eq!(fleet.run("read first"), "1\n2\n");
 }
 
 /// Certificates are checked against the same date.
@@ -113,6 +125,64 @@ fn a_leader_whose_clock_was_behind_keeps_records_tombstones_and_objects() {
     await_expiry(&fleet);
     let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
     assert_eq!(["plain", "tiered", "keyed"].map(count), [2, 1, 2]);
+}
+
+/// The second shard shares no log with another node, and so hears no clock itself.
+#[test]
+fn a_sole_replica_whose_clock_was_behind_keeps_its_records_and_stamps_the_agreed_time() {
+    let (mut fleet, broker) = (Fleet::init(3, "--logs first --shards 2"), unused_address());
+    fleet.serve("n1", "--no-balance");
+    fleet.serve("n2", "--no-balance");
+    serve_with_own_clock(&mut fleet, "n3", &format!("--kafka {broker}"));
+    std::fs::create_dir(fleet.dir("archive")).unwrap();
+    fleet.set_archive(fleet.dir("archive").display());
+    // They are spread over the shards of all nodes.
+    let logs = |kind: &str| [0, 1, 2, 3, 4, 5].map(|number| format!("{kind}{number}"));
+    for (kind, limits) in [
+        ("brief", "1s"),
+        ("plain", "7d"),
+        ("tiered", &format!("7d {TIERED}")),
+        ("keyed", "7d --compact --max-compaction-lag 1ms"),
+    ] {
+        let names = logs(kind).join(" ");
+        fleet.change(&format!("log create {names} --replicas 1 --retain-for {limits}"));
+    }
+    let append = |kind, args, input: &str| {
+        logs(kind).iter().for_each(|log| _ = fleet.feed(&format!("append {log} {args}"), input));
+    };
+    let await_expiry = || {
+        append("brief", "", "1\n");
+        logs("brief").iter().for_each(|log| fleet.await_records(log, ""));
+    };
+    let set_back = |days| std::fs::write(fleet.dir("days-behind"), vec![0; days]).unwrap();
+    set_back(60);
+    fleet.await_alarm("60 days behind");
+    await_expiry();
+
+    let keyed =
+        [r#"{"key":"a","text":"1"}"#, r#"{"key":"a","null":true}"#, r#"{"key":"b","text":"2"}"#];
+    append("keyed", "--input json", &keyed.join("\n"));
+    append("tiered", "", "1\n");
+    append("plain", "", "1\n");
+    logs("tiered").iter().for_each(|log| fleet.await_eviction(log));
+    let mut raw = Raw::connect(&broker);
+    raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
+    let stamp = raw.produce("stamped", 0, record("x")).log_append_time_ms / 1000;
+    let is_stamp_right = ringwood_net::clock::date().0.abs_diff(stamp as u64) < 3_600;
+
+    // The jump starts a segment, which dates the first record.
+    set_back(30);
+    append("plain", "", "2\n");
+    await_expiry();
+    set_back(0);
+    fleet.await_health();
+    for log in logs("keyed") {
+        fleet.await_read(&log, "it is compacted", |it| it.len() <= 2);
+    }
+    await_expiry();
+    let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
+    let counts = ["plain", "tiered", "keyed"].map(|kind| logs(kind).map(count));
+    assert_eq!((counts, is_stamp_right), ([[2; 6], [1; 6], [2; 6]], true));
 }
 
 /// Two nodes stand for three of which one is down. n2 has the right time, and this host shares the clock of n1.

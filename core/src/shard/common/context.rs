@@ -7,7 +7,7 @@ use super::elections::Elections;
 use super::encoder::Encoder;
 use super::pace::Pace;
 use super::stages::Stages;
-use crate::clocks::{self, Clocks};
+use crate::clocks::{self, Agreement, Clocks};
 use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::frame::v2::batch::BatchWriter;
@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) agreed_date: UnixSeconds,
     /// The peers' wall clocks.
     pub(crate) clocks: Clocks,
+    /// The node's, which also hears the peers that share no log with this shard.
+    agreement: Agreement,
     /// When the next turn is due.
     pub(crate) deadline: Nanos,
     /// The caller's list, for the duration of one input.
@@ -73,6 +75,7 @@ impl Context {
             dated_at: now,
             agreed_date: UnixSeconds(0),
             clocks: Clocks::default(),
+            agreement: Agreement::default(),
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
@@ -87,9 +90,24 @@ impl Context {
 
     pub(crate) fn set_date(&mut self, date: UnixSeconds) {
         (self.date, self.dated_at) = (date, self.now);
-        let correction =
-            self.time().map_or(0, |own| self.clocks.correction_by_peers(self.now, own));
-        self.agreed_date = UnixSeconds(date.0.saturating_add_signed(correction));
+        self.correct_date();
+    }
+
+    pub(crate) fn set_agreement(&mut self, agreement: Agreement) {
+        self.agreement = agreement;
+        self.correct_date();
+    }
+
+    fn correct_date(&mut self) {
+        self.agreed_date = self.agreed_time().or(self.time()).map_or(self.date, |time| {
+            let correction = self.clocks.correction_by_peers(self.now, time);
+            UnixSeconds((time / 1000).saturating_add_signed(correction))
+        });
+    }
+
+    /// See [`Agreement::time`].
+    pub(crate) fn agreed_time(&self) -> Option<u64> {
+        self.agreement.time(self.now, self.time()?)
     }
 
     /// This node's wall clock in milliseconds. It lags by less than a second.

@@ -4,7 +4,7 @@ use super::World;
 use super::network::Party;
 use super::shared::SharedTask;
 use super::turn::Crashed;
-use crate::clocks::Clocks;
+use crate::clocks::{Clocks, Dates};
 use crate::frame::Lane;
 use crate::id::Nanos;
 use crate::log::WriteId;
@@ -31,6 +31,7 @@ impl World<'_> {
             | Event::LinkRoom(..)
             | Event::Import(..) => None,
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
+            Event::Agreement(_) => Some("`renew_agreement` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
@@ -105,7 +106,10 @@ impl World<'_> {
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),
                 Request::Imported(result) => self.on_imported(node, result),
-                Request::Clocks(clocks) => self.check_clocks(node, &clocks),
+                Request::Clocks(clocks) => {
+                    self.check_clocks(node, &clocks);
+                    self.renew_agreement(node, &clocks);
+                }
                 Request::Leadership(group, term, is_leader) => {
                     let mut rafts = self.process(node).shard.rafts();
                     let raft = rafts.find(|it| it.group() == group);
@@ -126,6 +130,18 @@ impl World<'_> {
                 Request::Expand(..) => unreachable!("no client stores Kafka batches"),
             }
         }
+    }
+
+    /// Checks that one wrong clock does not move the node's agreed time either, and passes the agreement to the shard.
+    fn renew_agreement(&mut self, node: Party, clocks: &Clocks) {
+        let (now, own) = (self.now, trims::date(&self.swarm, node, self.now).0 * 1000);
+        let it = self.process(node);
+        let local = it.clock.local(now);
+        it.agreement = clocks.renew(local, own, it.agreement);
+        if let Some(time) = it.agreement.time(local, own) {
+            trims::check_dates(Dates::at(time), now);
+        }
+        it.shard.step_event(local, Event::Agreement(it.agreement), &mut it.effects);
     }
 
     /// Leases, tombstones and certificates expire by these readings, so one wrong clock must not move them.

@@ -15,6 +15,7 @@ use super::network::{Chunk, Party, StreamId};
 use super::packs::PackHost;
 use super::services::NodeServices;
 use crate::archive::{Import, Offer};
+use crate::clocks::Agreement;
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::RefusedReason;
@@ -115,6 +116,7 @@ pub(crate) struct Process {
     pub(crate) clock: Clock,
     /// When the process next reads the wall clock.
     pub(crate) date_at: Nanos,
+    pub(super) agreement: Agreement,
     /// When the process has read the catalog. Retention waits for that.
     pub(super) catalog_at: Nanos,
     /// Crash after this many more steps and effects.
@@ -158,6 +160,7 @@ impl Process {
                 0 => Nanos(u64::MAX),
                 _ => now,
             },
+            agreement: Agreement::default(),
             catalog_at: now,
             crash_countdown: None,
             stop_by: None,

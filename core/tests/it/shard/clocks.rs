@@ -1,7 +1,8 @@
 //! One node's wrong clock makes nothing expire early, and does not stop retention.
 
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::{Agreement, Clocks, Dates};
 use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::shard::Event;
 use ringwood_core::topology::Retention;
 
 use crate::support::{Cluster, id, ids};
@@ -138,5 +139,105 @@ fn certificates_go_by_most_clocks_and_in_a_tie_by_the_later_ones() {
                 "{slow_count} of {count} are slow, and node {node} adds {found} s"
             );
         }
+    }
+}
+
+const START: u64 = 1_800_000_000_000;
+
+/// The time that a clock with this error in seconds shows.
+fn shown(now: Nanos, error: i64) -> u64 {
+    (START + now.0 / 1_000_000).saturating_add_signed(error * 1000)
+}
+
+/// Renews an agreement with the errors of the node's own clock and of its peers'.
+fn renew(last: Agreement, now: Nanos, own: i64, peers: &[i64]) -> Agreement {
+    let mut clocks = Clocks::default();
+    for (at, error) in peers.iter().enumerate() {
+        clocks.add(now, id(1 + at), shown(now, *error), now);
+    }
+    clocks.renew(now, shown(now, own), last)
+}
+
+/// The error of the agreed time, in months.
+fn agreed_error(agreement: Agreement, now: Nanos, own: i64) -> Option<i64> {
+    let error = agreement.time(now, shown(now, own))?.wrapping_sub(shown(now, 0)).cast_signed();
+    let months = (error as f64 / (1000 * MONTH) as f64).round() as i64;
+    assert!((error - months * 1000 * MONTH).abs() <= 2_000, "{error} ms");
+    Some(months)
+}
+
+#[test]
+fn an_agreement_needs_two_clocks_and_the_last_one_decides_between_two() {
+    let (before, now) = (Nanos::from_millis(50_000), Nanos::from_millis(59_000));
+    let (none, right) = (Agreement::default(), renew(Agreement::default(), before, 0, &[0]));
+    // By then, `right` has expired.
+    let later = Nanos::from_millis(68_000);
+    for wrong in [-MONTH, MONTH] {
+        for (last, own, peers, expected) in [
+            (none, 0, &[][..], None),
+            (right, 0, &[], None),
+            (none, 0, &[0], Some(0)),
+            (none, 0, &[wrong], None),
+            (none, wrong, &[0], None),
+            (right, 0, &[wrong], Some(0)),
+            (right, wrong, &[0], Some(0)),
+            (right, wrong, &[-wrong], None),
+            (right, wrong, &[wrong], Some(wrong / MONTH)),
+            (none, wrong, &[0, 0], Some(0)),
+            (none, 0, &[0, wrong], Some(0)),
+            (right, 0, &[wrong, wrong], Some(wrong / MONTH)),
+        ] {
+            let found = agreed_error(renew(last, now, own, peers), later, own);
+            assert_eq!(found, expected, "{last:?} {own} {peers:?}");
+        }
+    }
+}
+
+#[test]
+fn an_agreement_ignores_a_jump_of_the_wall_clock_for_ten_seconds_and_keeps_a_small_step() {
+    let at = |ms: u64| Nanos::from_millis(50_000 + ms);
+    let agreement = renew(Agreement::default(), at(0), 0, &[0, 0]);
+    for (ms, step, expected) in [
+        (9_999, MONTH, Some(0)),
+        (9_999, -10, Some(0)),
+        (9_999, -9, Some(-9)),
+        (10_000, MONTH, None),
+    ] {
+        let expected = expected.map(|error| shown(at(ms), error));
+        assert_eq!(agreement.time(at(ms), shown(at(ms), step)), expected, "{ms} {step}");
+    }
+}
+
+#[test]
+fn only_the_bounds_of_a_single_clock_include_the_agreed_time() {
+    let confirmed = |earliest, latest| Dates { earliest, latest, is_confirmed: true };
+    assert_eq!(Dates::at(5).including(None), Dates::at(5));
+    assert_eq!(Dates::at(5).including(Some(2)), confirmed(2, 5));
+    assert_eq!(Dates::at(5).including(Some(9)), confirmed(5, 9));
+    assert_eq!(confirmed(5, 6).including(Some(9)), confirmed(5, 6));
+}
+
+#[test]
+fn a_shard_without_peers_expires_records_by_the_agreement_of_its_node() {
+    for (before, after) in [(-MONTH, 0), (0, MONTH), (0, 0)] {
+        let mut cluster = Cluster::new(1);
+        cluster.create(&[0]);
+        let limits = Retention { bytes: None, seconds: Some(20) };
+        cluster.alter(GROUP, |log, _| log.retention = Some(limits));
+        cluster.settle();
+        let run = |cluster: &mut Cluster, error, seconds| {
+            cluster.nodes[0].clock_error = Some(error);
+            let mut start = 0;
+            for _ in 0..seconds {
+                let agreement = renew(Agreement::default(), cluster.now, error, &[0, 0]);
+                cluster.nodes[0].tell(Event::Agreement(agreement));
+                start = start_after(cluster, 1);
+            }
+            start
+        };
+        run(&mut cluster, before, 2);
+        cluster.fill(GROUP, 0..70);
+        assert_eq!(run(&mut cluster, after, 18), 0, "{before}, then {after}");
+        assert_eq!(run(&mut cluster, after, 7), 70, "{before}, then {after}");
     }
 }

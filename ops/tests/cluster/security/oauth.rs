@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 
 use super::acls::quota;
 use super::logins::{begin_login, end_login, is_served, shake_hands};
-use super::{await_log, issue_node, log_of, serve};
+use super::{await_log, issue_node, log_of, secure_fleet, serve};
+use crate::clocks::serve_with_own_clock;
 use crate::kafka::clients::{built, source};
 use crate::kafka::python::has_clients;
 
@@ -136,10 +137,13 @@ struct Setup {
     http: String,
 }
 
+fn has_openssl() -> bool {
+    command("openssl", "version").output().inspect_err(|_| skip("needs openssl")).is_ok()
+}
+
 impl Setup {
     fn start() -> Option<Self> {
-        if command("openssl", "version").output().is_err() {
-            skip("needs openssl");
+        if !has_openssl() {
             return None;
         }
         let mut fleet = Fleet::init(1, "--logs app-0 --shards 2");
@@ -206,6 +210,35 @@ impl Setup {
         assert_eq!(producer.await_exit(), Some(0), "{name}");
         assert!(self.fleet.run("read app-0").ends_with(&sent), "{name}");
     }
+}
+
+#[test]
+fn a_node_whose_clock_is_behind_checks_tokens_by_the_time_of_its_peers() {
+    if !has_openssl() {
+        return;
+    }
+    let (mut fleet, broker) = (secure_fleet(3, "--logs app-0", ""), unused_address());
+    let provider = Provider::start(fleet.dir("certs"));
+    fs::write(fleet.dir("keys"), provider.keys("old").to_string()).unwrap();
+    let flags = format!(
+        "--tls-cert certs/n3.crt --kafka {broker} --kafka-oauth-issuer {} --kafka-oauth-audience kafka \
+         --kafka-oauth-keys-file keys",
+        provider.issuer()
+    );
+    fleet.kill("n3");
+    serve_with_own_clock(&mut fleet, "n3", &flags);
+    fleet.run("user grant oauth:app append --topics app");
+    fs::write(fleet.dir("days-behind"), [0]).unwrap();
+    eventually("status names the cause", || {
+        let status = feed(&mut fleet.command("status"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("24 hours behind")
+    });
+    let it = Setup { fleet, provider, broker, http: String::new() };
+    let log_in = |changes| it.log_in(&mut it.connect(), "old", &changes).unwrap();
+    let refusal = log_in(json!({"exp": now() - 3_600})).error_message.unwrap_or_default();
+    assert!(refusal.contains("expired"), "{refusal}");
+    let reply = log_in(json!({"nbf": now()}));
+    assert!((1..=610_000).contains(&reply.session_lifetime_ms), "{reply:?}");
 }
 
 #[test]

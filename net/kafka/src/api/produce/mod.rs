@@ -11,7 +11,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{Either, join_all};
@@ -21,6 +21,7 @@ use ringwood_core::client::relay::{OwnLeadership, RefusedReuse, Relay};
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
 use ringwood_net::client::AppendError;
+use ringwood_net::clock;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -278,7 +279,7 @@ impl<'a, O: Origin> Producer<'a, O> {
         let (position, relay) = admitted?;
 
         rules.check_size(size)?;
-        let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64);
+        let now = clock::agreed_millis().cast_signed();
         let covered_size = if self.is_covered { size } else { 0 };
         let mut charge = pool.charge(&owner, size - covered_size);
         let level = cluster.topology().level;

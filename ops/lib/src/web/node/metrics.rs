@@ -139,7 +139,7 @@ impl Scrape {
         let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it))).chain(listener.map(|it| ("listener", it)));
         let times = kinds().map(|(kind, it)| (kind, it.at));
         out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
-        let now = ringwood_net::clock::date().0.cast_signed();
+        let now = ringwood_net::clock::agreed_date().0.cast_signed();
         let are_near = kinds().map(|(kind, it)| (kind, u64::from(it.is_near(now))));
         out.gauges("certificate_expires_soon", "Whether 'ringwood status' warns of its expiry.", "kind", are_near)
     }
