@@ -72,10 +72,13 @@ impl Control {
 
     /// Returns once this node has an agreement on the time, or has asked the catalog's voters in vain.
     pub(super) async fn await_agreement(&self) {
+        let clocks = &self.shared.clocks;
+        if clocks.has_agreement() {
+            return;
+        }
         let voters = self.published().logs.get(&CATALOG).map(|it| it.voters.to_vec());
         let others = voters.into_iter().flatten().filter(|it| *it != self.me());
         let mut reading = pin!(self.read_clocks(others.collect()));
-        let clocks = &self.shared.clocks;
         poll_fn(|cx| {
             let is_done = reading.as_mut().poll(cx).is_ready() || clocks.has_agreement();
             if is_done { Poll::Ready(()) } else { Poll::Pending }
