@@ -8,6 +8,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use crate::id::{Nanos, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
@@ -45,10 +46,10 @@ impl Dates {
         Self { latest: advance(self.latest, elapsed), ..self }
     }
 
-    /// The bounds of a single clock also include the node's [agreed time](Agreement::time).
+    /// The bounds of a single clock also include the [time of the node's peers](Agreement::peers_time).
     #[must_use]
-    pub fn including(self, agreed: Option<u64>) -> Self {
-        let Some(time) = agreed.filter(|_| !self.is_confirmed) else {
+    pub fn including(self, peers_time: Option<u64>) -> Self {
+        let Some(time) = peers_time.filter(|_| !self.is_confirmed) else {
             return self;
         };
         Self {
@@ -70,26 +71,40 @@ pub(crate) fn advance(time: u64, elapsed: Nanos) -> u64 {
     time.saturating_add(elapsed.0 / 1_000_000)
 }
 
-/// A time on which several clocks have agreed. The monotonic clock advances it, so no jump of the wall clock moves it.
-/// The default has expired.
+/// What a node has last learnt of the time from its peers. The monotonic clock advances it, so neither a jump of the
+/// wall clock nor a silence of the peers moves it.
+///
+/// Each field is a time minus the monotonic clock, in milliseconds. It wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Agreement {
-    /// The agreed time minus the monotonic clock, in milliseconds. It wraps.
-    pub offset: u64,
-    pub expires_at: Nanos,
+    /// The time of most clocks.
+    pub agreed: Option<NonZeroU64>,
+    /// The time of the only peer, if it differs from this node's.
+    pub disputed: Option<NonZeroU64>,
 }
 
 impl Agreement {
-    fn new(now: Nanos, time: u64) -> Self {
-        Self { offset: time.wrapping_sub(advance(0, now)), expires_at: now.after(REPORT_TTL) }
+    /// The time for certificates and tokens: `own`, unless most clocks show it to be wrong.
+    #[must_use]
+    pub fn time(self, now: Nanos, own: u64) -> u64 {
+        self.agreed.map_or(own, |offset| time_at(offset, now, own))
     }
 
-    /// `own`, unless that clock is wrong. `None` once the agreement has expired.
+    /// Data expires only if it is old by this time and by `own`. `None` if no peer has been heard.
     #[must_use]
-    pub fn time(self, now: Nanos, own: u64) -> Option<u64> {
-        let agreed = self.offset.wrapping_add(advance(0, now));
-        (now < self.expires_at).then(|| if agree(agreed, own) { own } else { agreed })
+    pub fn peers_time(self, now: Nanos, own: u64) -> Option<u64> {
+        Some(time_at(self.disputed.or(self.agreed)?, now, own))
     }
+}
+
+fn offset_of(time: u64, now: Nanos) -> NonZeroU64 {
+    NonZeroU64::new(time.wrapping_sub(advance(0, now))).unwrap_or(NonZeroU64::MIN)
+}
+
+/// `own` is the more exact of two times that agree.
+fn time_at(offset: NonZeroU64, now: Nanos, own: u64) -> u64 {
+    let time = offset.get().wrapping_add(advance(0, now));
+    if agree(time, own) { own } else { time }
 }
 
 fn agree(time: u64, other: u64) -> bool {
@@ -198,17 +213,16 @@ impl Clocks {
         }
     }
 
-    /// The agreement on the time of most clocks, including `own`. The `last` one decides between `own` and a single
-    /// peer, and stays as it is if no two clocks agree.
+    /// The agreement after these readings. The `last` agreed time stays unless two clocks agree.
     #[must_use]
     pub fn renew(&self, now: Nanos, own: u64, last: Agreement) -> Agreement {
         let time = match Vec::from_iter(self.times(now, own))[..] {
-            [] => None,
-            [peer] if agree(peer, own) => Some(own),
-            [peer] => last.time(now, own).filter(|it| *it == own || agree(*it, peer)),
-            _ => Some(own.saturating_add_signed(self.correction(now, own) * 1000)),
+            [] => return last,
+            [peer] if agree(peer, own) => own,
+            [peer] => return Agreement { disputed: Some(offset_of(peer, now)), ..last },
+            _ => own.saturating_add_signed(self.correction(now, own) * 1000),
         };
-        time.map_or(last, |time| Agreement::new(now, time))
+        Agreement { agreed: Some(offset_of(time, now)), disputed: None }
     }
 
     /// The seconds to add to `own` if most clocks, including `own`, show it to be wrong. If four or more clocks

@@ -1,5 +1,6 @@
 //! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
@@ -27,18 +28,18 @@ pub fn date() -> UnixSeconds {
 }
 
 /// The fields of the latest agreement on the time. All nodes of a process share its clocks.
-static AGREED_OFFSET: AtomicU64 = AtomicU64::new(0);
-static AGREED_UNTIL: AtomicU64 = AtomicU64::new(0);
+static AGREED: AtomicU64 = AtomicU64::new(0);
+static DISPUTED: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) fn set_agreement(agreement: Agreement) {
-    AGREED_OFFSET.store(agreement.offset, Ordering::Relaxed);
-    AGREED_UNTIL.store(agreement.expires_at.0, Ordering::Release);
+    AGREED.store(agreement.agreed.map_or(0, NonZeroU64::get), Ordering::Relaxed);
+    DISPUTED.store(agreement.disputed.map_or(0, NonZeroU64::get), Ordering::Release);
 }
 
-/// Its offset is at least as recent as its expiry.
+/// A reader that sees the end of a dispute also sees the agreed time.
 pub(crate) fn agreement() -> Agreement {
-    let expires_at = Nanos(AGREED_UNTIL.load(Ordering::Acquire));
-    Agreement { offset: AGREED_OFFSET.load(Ordering::Relaxed), expires_at }
+    let disputed = NonZeroU64::new(DISPUTED.load(Ordering::Acquire));
+    Agreement { agreed: NonZeroU64::new(AGREED.load(Ordering::Relaxed)), disputed }
 }
 
 /// Milliseconds since 1970 for certificates, tokens and stored dates: the time of a node's peers, if they show
@@ -46,8 +47,7 @@ pub(crate) fn agreement() -> Agreement {
 #[doc(hidden)]
 #[must_use]
 pub fn agreed_millis() -> u64 {
-    let own = date_millis();
-    agreement().time(now(), own).unwrap_or(own)
+    agreement().time(now(), date_millis())
 }
 
 /// The same in seconds.

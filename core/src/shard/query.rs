@@ -107,7 +107,7 @@ impl<'a> Query<'a> {
                 let dates = cx
                     .time()
                     .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members))
-                    .map(|dates| dates.including(cx.agreed_time()))
+                    .map(|dates| dates.including(cx.peers_time()))
                     .filter(|dates| dates.is_confirmed || has_started);
                 Tier {
                     group: group.id(),

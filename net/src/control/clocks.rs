@@ -48,8 +48,14 @@ impl NodeClocks {
         }
     }
 
+    fn forget(&self) {
+        if std::mem::take(&mut *lock(&self.state)).agreement != Agreement::default() {
+            clock::set_agreement(Agreement::default());
+        }
+    }
+
     fn has_agreement(&self) -> bool {
-        lock(&self.state).agreement.time(clock::now(), clock::date_millis()).is_some()
+        lock(&self.state).agreement.agreed.is_some()
     }
 
     /// `None` while too few of the voters have reported.
@@ -57,7 +63,7 @@ impl NodeClocks {
     pub fn dates(&self, voters: &[NodeId]) -> Option<Dates> {
         let State { peers, agreement } = &*lock(&self.state);
         let (now, own) = (clock::now(), clock::date_millis());
-        Some(peers.dates(now, self.me, own, voters)?.including(agreement.time(now, own)))
+        Some(peers.dates(now, self.me, own, voters)?.including(agreement.peers_time(now, own)))
     }
 }
 
@@ -65,6 +71,10 @@ impl Control {
     /// A node without replicas gets no reports of clocks, but checks certificates and dates catalog entries.
     pub(super) async fn ask_for_time(&self) {
         loop {
+            // No peer will renew the agreement of a cluster's last node.
+            if self.published().nodes.len() == 1 {
+                self.shared.clocks.forget();
+            }
             let sources = clocks::sources(&self.published(), self.me());
             tokio::join!(self.read_clocks(sources), sleep(ASK_INTERVAL));
         }

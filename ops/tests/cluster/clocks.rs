@@ -22,13 +22,18 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
 }
 
 /// Starts a node whose clock is behind by as many days as the file `days-behind` has bytes.
-pub(crate) fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+fn start_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = fleet.dir("clocks.so");
     let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
     skip_journal_fill(&fleet.dir(name));
     let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));
     fleet.running.insert(name.into(), start(serve.env("LD_PRELOAD", library)));
+}
+
+/// The same, and waits until the cluster is healthy.
+pub(crate) fn serve_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+    start_with_own_clock(fleet, name, args);
     fleet.await_health();
 }
 
@@ -183,6 +188,34 @@ fn a_sole_replica_whose_clock_was_behind_keeps_its_records_and_stamps_the_agreed
     let count = |log| fleet.run(&format!("read {log} -o json")).lines().count();
     let counts = ["plain", "tiered", "keyed"].map(|kind| logs(kind).map(count));
     assert_eq!((counts, is_stamp_right), ([[2; 6], [1; 6], [2; 6]], true));
+}
+
+/// n2 cannot tell whose clock is wrong.
+#[test]
+fn a_sole_replica_that_starts_with_a_clock_behind_its_only_peer_keeps_its_objects() {
+    let mut fleet = Fleet::init(2, "--logs first");
+    fleet.serve("n1", "");
+    fleet.serve("n2", "");
+    fleet.await_health();
+    std::fs::create_dir(fleet.dir("archive")).unwrap();
+    fleet.set_archive(fleet.dir("archive").display());
+    fleet.change(&format!("log create a b --replicas 1 --retain-for 7d {TIERED}"));
+    fleet.change(&format!("log create c d --replicas 1 --retain-for 1s {TIERED}"));
+    fleet.kill("n2");
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    start_with_own_clock(&mut fleet, "n2", "");
+    fleet.await_alarm("60 days behind");
+    for log in ["a", "b"] {
+        fleet.feed(&format!("append {log}"), "1\n");
+        fleet.await_eviction(log);
+    }
+    std::fs::write(fleet.dir("days-behind"), []).unwrap();
+    fleet.await_health();
+    for log in ["c", "d"] {
+        fleet.feed(&format!("append {log}"), "1\n");
+        fleet.await_records(log, "");
+    }
+    assert_eq!(["a", "b"].map(|log| fleet.run(&format!("read {log}"))), ["1\n"; 2]);
 }
 
 /// Two nodes stand for three of which one is down. n2 has the right time, and this host shares the clock of n1.

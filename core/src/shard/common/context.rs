@@ -99,15 +99,15 @@ impl Context {
     }
 
     fn correct_date(&mut self) {
-        self.agreed_date = self.agreed_time().or(self.time()).map_or(self.date, |time| {
+        self.agreed_date = self.peers_time().or(self.time()).map_or(self.date, |time| {
             let correction = self.clocks.correction_by_peers(self.now, time);
             UnixSeconds((time / 1000).saturating_add_signed(correction))
         });
     }
 
-    /// See [`Agreement::time`].
-    pub(crate) fn agreed_time(&self) -> Option<u64> {
-        self.agreement.time(self.now, self.time()?)
+    /// See [`Agreement::peers_time`].
+    pub(crate) fn peers_time(&self) -> Option<u64> {
+        self.agreement.peers_time(self.now, self.time()?)
     }
 
     /// This node's wall clock in milliseconds. It lags by less than a second.
@@ -116,9 +116,12 @@ impl Context {
         (time > 0).then(|| clocks::advance(time, self.now.since(self.dated_at)))
     }
 
-    /// See [`Clocks::offset`].
+    /// See [`Clocks::offset`]. A shard without peers goes by those of its node.
     pub(crate) fn clock_offset(&self) -> i64 {
-        self.time().map_or(0, |own| self.clocks.offset(self.now, own))
+        self.time().map_or(0, |own| match self.clocks.0.is_empty() {
+            true => own.wrapping_sub(self.peers_time().unwrap_or(own)).cast_signed(),
+            false => self.clocks.offset(self.now, own),
+        })
     }
 
     /// How far the event loop is behind its deadline.

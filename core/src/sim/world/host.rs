@@ -138,8 +138,11 @@ impl World<'_> {
         let it = self.process(node);
         let local = it.clock.local(now);
         it.agreement = clocks.renew(local, own, it.agreement);
-        if let Some(time) = it.agreement.time(local, own) {
-            trims::check_dates(Dates::at(time), now);
+        if it.agreement.agreed.is_some() {
+            trims::check_dates(Dates::at(it.agreement.time(local, own)), now);
+        }
+        if let Some(time) = it.agreement.peers_time(local, own) {
+            trims::check_dates(Dates::at(own).including(Some(time)), now);
         }
         it.shard.step_event(local, Event::Agreement(it.agreement), &mut it.effects);
     }

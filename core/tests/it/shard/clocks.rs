@@ -158,53 +158,51 @@ fn renew(last: Agreement, now: Nanos, own: i64, peers: &[i64]) -> Agreement {
     clocks.renew(now, shown(now, own), last)
 }
 
-/// The error of the agreed time, in months.
-fn agreed_error(agreement: Agreement, now: Nanos, own: i64) -> Option<i64> {
-    let error = agreement.time(now, shown(now, own))?.wrapping_sub(shown(now, 0)).cast_signed();
+/// The error of a time, in months.
+fn error_of(time: u64, now: Nanos) -> i64 {
+    let error = time.wrapping_sub(shown(now, 0)).cast_signed();
     let months = (error as f64 / (1000 * MONTH) as f64).round() as i64;
     assert!((error - months * 1000 * MONTH).abs() <= 2_000, "{error} ms");
-    Some(months)
+    months
 }
 
 #[test]
-fn an_agreement_needs_two_clocks_and_the_last_one_decides_between_two() {
-    let (before, now) = (Nanos::from_millis(50_000), Nanos::from_millis(59_000));
-    let (none, right) = (Agreement::default(), renew(Agreement::default(), before, 0, &[0]));
-    // By then, `right` has expired.
-    let later = Nanos::from_millis(68_000);
-    for wrong in [-MONTH, MONTH] {
+fn credentials_go_by_the_last_time_on_which_clocks_agreed_and_expiry_also_by_a_single_peer() {
+    let [before, now, later] = [50_000, 3_600_000, 7_200_000].map(Nanos::from_millis);
+    let none = Agreement::default();
+    for wrong in [-1, 1] {
+        let [right, disputed] = [0, wrong].map(|own| renew(none, before, own * MONTH, &[0]));
+        // The last agreement, the errors of the clocks, and those of the times for credentials and for expiry.
         for (last, own, peers, expected) in [
-            (none, 0, &[][..], None),
-            (right, 0, &[], None),
-            (none, 0, &[0], Some(0)),
-            (none, 0, &[wrong], None),
-            (none, wrong, &[0], None),
-            (right, 0, &[wrong], Some(0)),
-            (right, wrong, &[0], Some(0)),
-            (right, wrong, &[-wrong], None),
-            (right, wrong, &[wrong], Some(wrong / MONTH)),
-            (none, wrong, &[0, 0], Some(0)),
-            (none, 0, &[0, wrong], Some(0)),
-            (right, 0, &[wrong, wrong], Some(wrong / MONTH)),
+            (none, wrong, &[][..], (wrong, None)),
+            (right, wrong, &[], (0, Some(0))),
+            (disputed, wrong, &[], (wrong, Some(0))),
+            (none, 0, &[0], (0, Some(0))),
+            (none, 0, &[wrong], (0, Some(wrong))),
+            (none, wrong, &[0], (wrong, Some(0))),
+            (disputed, 0, &[wrong], (0, Some(wrong))),
+            (disputed, wrong, &[0, 0], (0, Some(0))),
+            (right, 0, &[wrong], (0, Some(wrong))),
+            (right, wrong, &[0], (0, Some(0))),
+            (right, wrong, &[wrong], (wrong, Some(wrong))),
+            (none, 0, &[0, wrong], (0, Some(0))),
+            (right, 0, &[wrong, wrong], (wrong, Some(wrong))),
         ] {
-            let found = agreed_error(renew(last, now, own, peers), later, own);
+            let errors = Vec::from_iter(peers.iter().map(|it| it * MONTH));
+            let (it, shown) = (renew(last, now, own * MONTH, &errors), shown(later, own * MONTH));
+            let peers_error = it.peers_time(later, shown).map(|time| error_of(time, later));
+            let found = (error_of(it.time(later, shown), later), peers_error);
             assert_eq!(found, expected, "{last:?} {own} {peers:?}");
         }
     }
 }
 
 #[test]
-fn an_agreement_ignores_a_jump_of_the_wall_clock_for_ten_seconds_and_keeps_a_small_step() {
-    let at = |ms: u64| Nanos::from_millis(50_000 + ms);
-    let agreement = renew(Agreement::default(), at(0), 0, &[0, 0]);
-    for (ms, step, expected) in [
-        (9_999, MONTH, Some(0)),
-        (9_999, -10, Some(0)),
-        (9_999, -9, Some(-9)),
-        (10_000, MONTH, None),
-    ] {
-        let expected = expected.map(|error| shown(at(ms), error));
-        assert_eq!(agreement.time(at(ms), shown(at(ms), step)), expected, "{ms} {step}");
+fn an_agreement_ignores_a_jump_of_the_wall_clock_and_follows_a_small_step() {
+    let [before, now] = [50_000, 3_600_000].map(Nanos::from_millis);
+    let agreement = renew(Agreement::default(), before, 0, &[0, 0]);
+    for (step, expected) in [(MONTH, 0), (-10, 0), (-9, -9), (9, 9)] {
+        assert_eq!(agreement.time(now, shown(now, step)), shown(now, expected), "{step}");
     }
 }
 
@@ -218,26 +216,24 @@ fn only_the_bounds_of_a_single_clock_include_the_agreed_time() {
 }
 
 #[test]
-fn a_shard_without_peers_expires_records_by_the_agreement_of_its_node() {
+fn a_shard_without_peers_expires_records_by_the_peers_of_its_node_and_raises_the_alarm() {
     for (before, after) in [(-MONTH, 0), (0, MONTH), (0, 0)] {
-        let mut cluster = Cluster::new(1);
-        cluster.create(&[0]);
-        let limits = Retention { bytes: None, seconds: Some(20) };
-        cluster.alter(GROUP, |log, _| log.retention = Some(limits));
-        cluster.settle();
-        let run = |cluster: &mut Cluster, error, seconds| {
-            cluster.nodes[0].clock_error = Some(error);
-            let mut start = 0;
-            for _ in 0..seconds {
-                let agreement = renew(Agreement::default(), cluster.now, error, &[0, 0]);
-                cluster.nodes[0].tell(Event::Agreement(agreement));
-                start = start_after(cluster, 1);
-            }
-            start
-        };
-        run(&mut cluster, before, 2);
-        cluster.fill(GROUP, 0..70);
-        assert_eq!(run(&mut cluster, after, 18), 0, "{before}, then {after}");
-        assert_eq!(run(&mut cluster, after, 7), 70, "{before}, then {after}");
+        for peers in [&[0][..], &[0, 0]] {
+            let case = format!("{before}, then {after}, with {peers:?}");
+            let mut cluster = Cluster::new(1);
+            cluster.create(&[0]);
+            let limits = Retention { bytes: None, seconds: Some(20) };
+            cluster.alter(GROUP, |log, _| log.retention = Some(limits));
+            cluster.settle();
+            let agreement = renew(Agreement::default(), cluster.now, before, peers);
+            cluster.nodes[0].tell(Event::Agreement(agreement));
+            cluster.nodes[0].clock_error = Some(before);
+            cluster.run(2_000);
+            cluster.fill(GROUP, 0..70);
+            cluster.nodes[0].clock_error = Some(after);
+            assert_eq!(start_after(&mut cluster, 18), 0, "{case}");
+            assert_eq!(start_after(&mut cluster, 7), 70, "{case}");
+            assert_eq!(cluster.nodes[0].observe().alarms.len(), usize::from(after != 0), "{case}");
+        }
     }
 }
