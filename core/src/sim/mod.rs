@@ -218,8 +218,8 @@ fn heal(world: &mut World<'_>, acked: u64) -> Nanos {
     if is_long {
         world.unblock_links(&cut_off);
     }
-    if world.swarm.has_slow_catch_up() {
-        // One block per round trip cannot overtake the producers.
+    if world.swarm.shape.catch_up_size == 1 {
+        // One block per chunk cannot overtake the producers.
         stop_clients(world);
     }
     let mut topology = world.operator.iter().map(|it| it.topology());

@@ -1,8 +1,8 @@
 //! Checks the deadline for recovery: a number of election timeouts, as the nodes measure them, plus the
 //! pauses for client retries and redials.
 //!
-//! If a catch-up chunk or a link's window holds about one block, a lagging replica gets only one per round
-//! trip. The deadline is then multiplied by [`SLOW_FACTOR`].
+//! If catch-up chunks hold a single block, a lagging replica gets only one per round trip and pause. The
+//! deadline is then multiplied by [`SLOW_FACTOR`].
 
 use crate::id::Nanos;
 use crate::raft::Raft;
@@ -13,7 +13,7 @@ use crate::sim::world::World;
 /// Time after which a replica abandons an unresponsive catch-up source and tries another.
 const CATCH_UP_TIMEOUT: Nanos = Nanos::from_millis(2_000);
 
-/// Deadline multiplier for catch-up with one block per round trip.
+/// Deadline multiplier for catch-up with one block per chunk.
 const SLOW_FACTOR: u64 = 10;
 
 /// The start of a timed wait.
@@ -37,7 +37,7 @@ impl RecoveryTimer {
         let timeout = self.timeout.max(longest_timeout(world)).max(round_trip);
         let pauses = swarm.client_patience.after(swarm.redial_span);
         let mut longest = Nanos(timeout_count * timeout.0).after(pauses).after(CATCH_UP_TIMEOUT);
-        if swarm.has_slow_catch_up() {
+        if swarm.shape.catch_up_size == 1 {
             longest = Nanos(SLOW_FACTOR * longest.0);
         }
         assert!(

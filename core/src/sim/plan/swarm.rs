@@ -15,9 +15,6 @@ pub(super) const MILLI: u64 = 1_000_000;
 /// The maximum election timeout, whatever the latency.
 pub(crate) const ELECTION_TIMEOUT_MAX: Nanos = Nanos(3_000 * MILLI);
 
-/// The smallest window of a link, which is about one block.
-const LINK_WINDOW_MIN: u64 = 1 << 10;
-
 /// One option of a run, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
@@ -357,19 +354,14 @@ impl Swarm {
         self.seed % 17 == 16
     }
 
-    /// The bytes in flight at which a link between nodes has no room, if the hosts report that.
+    /// The bytes in flight at which a link between nodes has no room during a burst, if the hosts report that.
     pub(crate) fn link_window(&self) -> Option<u64> {
         match self.seed % 19 {
             15 | 16 => Some(64 << 10),
             17 => Some(8 << 10),
-            18 => Some(LINK_WINDOW_MIN),
+            18 => Some(1 << 10),
             _ => None,
         }
-    }
-
-    /// Whether a lagging replica gets about one block per round trip.
-    pub(crate) fn has_slow_catch_up(&self) -> bool {
-        self.shape.catch_up_size == 1 || self.link_window() == Some(LINK_WINDOW_MIN)
     }
 
     /// Whether small segment writes go into packs. A real shard needs far more logs for that.

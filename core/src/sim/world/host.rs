@@ -68,12 +68,13 @@ impl World<'_> {
     }
 
     /// Reports the rooms of a fixed window. A simulated stream can drop and repeat frames, so receipts could not count its bytes.
+    /// Like any fault, the window ends with the burst, because the deadlines for recovery do not depend on the backlog.
     pub(super) fn report_link_rooms(&mut self, node: Party) -> Result<(), Crashed> {
         let Some(window) = self.burst_swarm.link_window() else {
             return Ok(());
         };
         for at in 0..self.process(node).links.len() {
-            let stream = self.process(node).links[at].stream();
+            let stream = self.process(node).links[at].stream().filter(|_| self.in_burst);
             let stream = stream.and_then(|it| self.network.find(it));
             let room =
                 stream.map_or(u64::MAX, |it| window.saturating_sub(it.in_flight_size() as u64));
