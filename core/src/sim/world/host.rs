@@ -4,6 +4,7 @@ use super::World;
 use super::network::Party;
 use super::shared::SharedTask;
 use super::turn::Crashed;
+use crate::bugs::{self, Bug};
 use crate::clocks::{Clocks, Dates};
 use crate::frame::Lane;
 use crate::id::Nanos;
@@ -31,7 +32,7 @@ impl World<'_> {
             | Event::LinkRoom(..)
             | Event::Import(..) => None,
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
-            Event::Agreement(_) => Some("`renew_agreement` passes it, without counting a step"),
+            Event::Agreement(_) => Some("`pass_agreement` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
             Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
@@ -133,19 +134,34 @@ impl World<'_> {
         }
     }
 
-    /// Checks that one wrong clock does not move the node's agreed time either, and passes the agreement to the shard.
+    /// Checks that one wrong clock does not move the node's agreed time either.
     fn renew_agreement(&mut self, node: Party, clocks: &Clocks) {
         let (now, own) = (self.now, trims::date(&self.swarm, node, self.now).0 * 1000);
+        // A machine that rejoins with a new id counts as two clocks until its last report has expired.
+        let keeps_ids = self.operator.is_none();
         let it = self.process(node);
         let local = it.clock.local(now);
         it.agreement = clocks.renew(local, own, it.agreement);
-        if it.agreement.agreed.is_some() {
+        if it.agreement.agreed.is_some() && keeps_ids {
             trims::check_dates(Dates::at(it.agreement.time(local, own)), now);
         }
         if let Some(time) = it.agreement.peers_time(local, own) {
             trims::check_dates(Dates::at(own).including(Some(time)), now);
         }
-        it.shard.step_event(local, Event::Agreement(it.agreement), &mut it.effects);
+    }
+
+    /// As in a real host, the shard gets the agreement just before a date and before the catalog.
+    pub(super) fn pass_agreement(&mut self, node: Party) {
+        // The agreement would hide a leader's trust in its own vote.
+        if !bugs::is_on(Bug::OneClockExpiresRecords) {
+            let now = self.now;
+            let it = self.process(node);
+            it.shard.step_event(
+                it.clock.local(now),
+                Event::Agreement(it.agreement),
+                &mut it.effects,
+            );
+        }
     }
 
     /// Leases, tombstones and certificates expire by these readings, so one wrong clock must not move them.
