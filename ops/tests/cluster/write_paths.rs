@@ -259,13 +259,30 @@ impl Campaign {
         panic!("the node never needs a file in {}", self.workload.watched);
     }
 
+    fn scrub(&self) {
+        eventually("a scrub leaves no corruption", || {
+            let mut scrub = self.nodes.client(current(), "scrub --wait");
+            feed(&mut scrub, b"").status.success()
+        });
+    }
+
     /// Corrupts a file for an offline repair, and deletes one for a scrub.
     fn repair(&mut self, suffix: &str) {
         let dir = self.damage(suffix, |file| fill(file, size_of(file) / 2, 100_000));
         let peer = &self.nodes.addresses[0];
-        document(&["verify", "--repair-from", peer], &dir, 0);
-        document(&["verify"], &dir, 0);
+        let repaired = run(&["verify", "--repair-from", peer, "-o", "json"], &dir);
+        // A shared file can still be a journal file, which only a running node repairs.
+        let report = json(&repaired);
+        let bad = report["bad"].as_array().unwrap();
+        let in_journal = bad.iter().all(|it| it["file"].as_str().unwrap().starts_with("journal-"));
+        assert!(in_journal && report["not_mended"].as_array().unwrap().is_empty(), "{report}");
+        let code = if bad.is_empty() { 0 } else { 4 };
+        assert_eq!(repaired.status.code(), Some(code));
+        document(&["verify"], &dir, code);
         self.start(2);
+        if !bad.is_empty() {
+            self.scrub();
+        }
 
         self.damage(suffix, |file| std::fs::remove_file(file).unwrap());
         // The report names a journal file that is missing.
@@ -273,10 +290,7 @@ impl Campaign {
         let what = report["bad"][0]["what"].as_str().unwrap();
         assert!(what.contains(suffix), "{what}");
         self.start(2);
-        eventually("a scrub leaves no corruption", || {
-            let mut scrub = self.nodes.client(current(), "scrub --wait");
-            feed(&mut scrub, b"").status.success()
-        });
+        self.scrub();
         self.check(2);
         self.stop(2);
         document(&["verify"], &dir, 0);

@@ -5,7 +5,7 @@ use std::fs;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ringwood_testing::kafka::Raw as Stream;
 use ringwood_testing::{
-    Fleet, command, eventually, feed, skip, start, stderr, succeed, unused_address,
+    Fleet, command, eventually, feed, skip, start, stderr, succeed, unused_address, wait_for,
 };
 
 use super::lifecycle::{get, subject};
@@ -326,9 +326,13 @@ fn an_append_that_fails_on_tls_says_so() {
         serve(&mut fleet, name, &format!("--tls-cert certs/{name}.crt --no-balance"));
     }
     let own = "--tls-cert certs/n1.crt";
-    eventually("n3 leads", || fleet.succeeds(&format!("{own} leader transfer a-0 n3 --yes")));
     for verb in ["append a-0", "topic produce a"] {
-        let output = feed(&mut fleet.command(&format!("{verb} --timeout 2s")), b"x\n");
+        // On a busy machine, n1 can win an election in between, and then takes the append.
+        let output = wait_for("an append fails at n3", || {
+            fleet.succeeds(&format!("{own} leader transfer a-0 n3 --yes")).then_some(())?;
+            let output = feed(&mut fleet.command(&format!("{verb} --timeout 2s")), b"x\n");
+            Some(output).filter(|it| !it.status.success())
+        });
         assert!(stderr(&output).contains("is not valid for the name"), "{output:?}");
     }
 }
