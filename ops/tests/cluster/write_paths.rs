@@ -259,7 +259,7 @@ impl Campaign {
         panic!("the node never needs a file in {}", self.workload.watched);
     }
 
-    fn scrub(&self) {
+    fn await_clean_scrub(&self) {
         eventually("a scrub leaves no corruption", || {
             let mut scrub = self.nodes.client(current(), "scrub --wait");
             feed(&mut scrub, b"").status.success()
@@ -281,7 +281,7 @@ impl Campaign {
         document(&["verify"], &dir, code);
         self.start(2);
         if !bad.is_empty() {
-            self.scrub();
+            self.await_clean_scrub();
         }
 
         self.damage(suffix, |file| std::fs::remove_file(file).unwrap());
@@ -290,7 +290,7 @@ impl Campaign {
         let what = report["bad"][0]["what"].as_str().unwrap();
         assert!(what.contains(suffix), "{what}");
         self.start(2);
-        self.scrub();
+        self.await_clean_scrub();
         self.check(2);
         self.stop(2);
         document(&["verify"], &dir, 0);
