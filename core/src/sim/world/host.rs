@@ -139,13 +139,13 @@ impl World<'_> {
         let (now, own) = (self.now, trims::date(&self.swarm, node, self.now).0 * 1000);
         // A machine that rejoins with a new id counts as two clocks until its last report has expired.
         let keeps_ids = self.operator.is_none();
-        let it = self.process(node);
-        let local = it.clock.local(now);
-        it.agreement = clocks.renew(local, own, it.agreement);
-        if it.agreement.agreed.is_some() && keeps_ids {
-            trims::check_dates(Dates::at(it.agreement.time(local, own)), now);
+        let process = self.process(node);
+        let local = process.clock.local(now);
+        process.agreement = clocks.renew(local, own, process.agreement);
+        if process.agreement.agreed.is_some() && keeps_ids {
+            trims::check_dates(Dates::at(process.agreement.time(local, own)), now);
         }
-        if let Some(time) = it.agreement.peers_time(local, own) {
+        if let Some(time) = process.agreement.peers_time(local, own) {
             trims::check_dates(Dates::at(own).including(Some(time)), now);
         }
     }
@@ -155,11 +155,11 @@ impl World<'_> {
         // The agreement would hide a leader's trust in its own vote.
         if !bugs::is_on(Bug::OneClockExpiresRecords) {
             let now = self.now;
-            let it = self.process(node);
-            it.shard.step_event(
-                it.clock.local(now),
-                Event::Agreement(it.agreement),
-                &mut it.effects,
+            let process = self.process(node);
+            process.shard.step_event(
+                process.clock.local(now),
+                Event::Agreement(process.agreement),
+                &mut process.effects,
             );
         }
     }

@@ -233,8 +233,8 @@ fn a_node_whose_clock_is_behind_checks_tokens_by_the_time_of_its_peers() {
         let status = feed(&mut fleet.command("status"), b"");
         String::from_utf8_lossy(&status.stdout).contains("24 hours behind")
     });
-    let it = Setup { fleet, provider, broker, http: String::new() };
-    let log_in = |changes| it.log_in(&mut it.connect(), "old", &changes).unwrap();
+    let setup = Setup { fleet, provider, broker, http: String::new() };
+    let log_in = |changes| setup.log_in(&mut setup.connect(), "old", &changes).unwrap();
     let refusal = log_in(json!({"exp": now() - 3_600})).error_message.unwrap_or_default();
     assert!(refusal.contains("expired"), "{refusal}");
     let reply = log_in(json!({"nbf": now()}));

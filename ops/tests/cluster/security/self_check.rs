@@ -329,7 +329,9 @@ fn an_append_that_fails_on_tls_says_so() {
     for verb in ["append a-0", "topic produce a"] {
         // On a busy machine, n1 can win an election in between, and then takes the append.
         let output = wait_for("an append fails at n3", || {
-            fleet.succeeds(&format!("{own} leader transfer a-0 n3 --yes")).then_some(())?;
+            if !fleet.succeeds(&format!("{own} leader transfer a-0 n3 --yes")) {
+                return None;
+            }
             let output = feed(&mut fleet.command(&format!("{verb} --timeout 2s")), b"x\n");
             Some(output).filter(|it| !it.status.success())
         });
