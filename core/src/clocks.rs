@@ -21,6 +21,8 @@ pub(crate) const REPORT_TTL: Nanos = Nanos::from_millis(10_000);
 pub(crate) const SKEW_MAX_MS: u64 = 10_000;
 /// A shard reads its wall clock in whole seconds.
 const RESOLUTION_MS: u64 = 1_000;
+/// It takes three clocks to outvote a wrong one.
+const REFERENCE_COUNT_MIN: usize = 3;
 
 /// Bounds of the present time, in milliseconds since 1970. They are equal while the clocks agree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -269,7 +271,19 @@ fn correction_for(offset: i64) -> i64 {
     }
 }
 
-/// The nodes that `me` must ask for the time: the catalog's voters, if it shares logs with fewer than two nodes.
+/// The other nodes that `me` can ask for the time: the catalog's voters, and further members if those are too few.
+#[must_use]
+pub fn references(topology: &Topology, me: NodeId) -> Vec<NodeId> {
+    let Some(catalog) = topology.logs.get(&CATALOG) else {
+        return Vec::new();
+    };
+    let voters = catalog.voters.iter();
+    let others = topology.nodes.keys().filter(|it| !catalog.voters.contains(it));
+    let count = catalog.voters.len().max(REFERENCE_COUNT_MIN);
+    voters.chain(others).take(count).copied().filter(|it| *it != me).collect()
+}
+
+/// The [`references`] that `me` must keep asking, if it shares logs with fewer than two nodes.
 /// Replicas of the same log report their clocks to each other.
 #[must_use]
 pub fn sources(topology: &Topology, me: NodeId) -> Vec<NodeId> {
@@ -280,7 +294,5 @@ pub fn sources(topology: &Topology, me: NodeId) -> Vec<NodeId> {
             return Vec::new();
         }
     }
-    let voters = topology.logs.get(&CATALOG).into_iter();
-    let voters = voters.flat_map(|it| it.voters.iter().copied());
-    voters.filter(|it| !linked.contains(it)).collect()
+    references(topology, me).into_iter().filter(|it| !linked.contains(it)).collect()
 }

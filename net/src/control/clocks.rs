@@ -10,7 +10,6 @@ use std::time::Duration;
 use ringwood_core::catalog::call::Local;
 use ringwood_core::clocks::{self, Agreement, Clocks, Dates};
 use ringwood_core::id::NodeId;
-use ringwood_core::topology::CATALOG;
 use tokio::time::sleep;
 
 use super::Control;
@@ -80,15 +79,14 @@ impl Control {
         }
     }
 
-    /// Returns once this node has an agreement on the time, or has asked the catalog's voters in vain.
+    /// Returns once this node has an agreement on the time, or has asked its references in vain.
     pub(super) async fn await_agreement(&self) {
         let clocks = &self.shared.clocks;
         if clocks.has_agreement() {
             return;
         }
-        let voters = self.published().logs.get(&CATALOG).map(|it| it.voters.to_vec());
-        let others = voters.into_iter().flatten().filter(|it| *it != self.me());
-        let mut reading = pin!(self.read_clocks(others.collect()));
+        let references = clocks::references(&self.published(), self.me());
+        let mut reading = pin!(self.read_clocks(references));
         poll_fn(|cx| {
             let is_done = reading.as_mut().poll(cx).is_ready() || clocks.has_agreement();
             if is_done { Poll::Ready(()) } else { Poll::Pending }

@@ -218,6 +218,66 @@ fn a_sole_replica_that_starts_with_a_clock_behind_its_only_peer_keeps_its_object
     assert_eq!(["a", "b"].map(|log| fleet.run(&format!("read {log}"))), ["1\n"; 2]);
 }
 
+/// Starts `count` nodes whose clocks are 60 days behind, and archives a record in as many logs with one replica.
+fn fleet_with_archived_records(count: usize, founder_count: usize) -> (Fleet, Vec<String>) {
+    let mut fleet = Fleet::init(founder_count, "--logs first");
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    for number in 1..=founder_count {
+        start_with_own_clock(&mut fleet, &format!("n{number}"), "");
+    }
+    fleet.await_health();
+    for number in founder_count + 1..=count {
+        fleet.register(&format!("n{number}"), "");
+        serve_with_own_clock(&mut fleet, &format!("n{number}"), "");
+    }
+    std::fs::create_dir(fleet.dir("archive")).unwrap();
+    fleet.set_archive(fleet.dir("archive").display());
+    let logs = Vec::from_iter((0..count).map(|number| format!("tiered{number}")));
+    fleet.change(&format!("log create {} --replicas 1 --retain-for 7d {TIERED}", logs.join(" ")));
+    archive_record(&fleet, &logs);
+    (fleet, logs)
+}
+
+fn archive_record(fleet: &Fleet, logs: &[String]) {
+    for log in logs {
+        fleet.feed(&format!("append {log}"), "1\n");
+        fleet.await_eviction(log);
+    }
+}
+
+/// A step of the archiver uploads and then expires, so the second upload shows that a whole step has run.
+fn assert_first_record_stays(fleet: &Fleet, logs: &[String]) {
+    archive_record(fleet, logs);
+    archive_record(fleet, logs);
+    for log in logs {
+        assert_eq!(fleet.run(&format!("read {log}")), "1\n1\n1\n", "{log}");
+    }
+}
+
+/// n1 is the catalog's only voter, and shares no log with n2.
+#[test]
+fn the_catalogs_only_voter_asks_another_member_for_the_time_before_it_expires_objects() {
+    let (mut fleet, logs) = fleet_with_archived_records(2, 1);
+    fleet.kill("n1");
+    fleet.serve("n1", "--no-balance");
+    assert_first_record_stays(&fleet, &logs);
+    fleet.await_alarm("60 days ahead");
+}
+
+#[test]
+fn a_node_that_starts_alone_with_a_clock_ahead_expires_nothing() {
+    let (mut fleet, logs) = fleet_with_archived_records(3, 3);
+    for name in ["n1", "n2", "n3"] {
+        fleet.kill(name);
+    }
+    fleet.serve("n3", "--no-balance");
+    fleet.await_alarm("outdated settings");
+    start_with_own_clock(&mut fleet, "n1", "");
+    start_with_own_clock(&mut fleet, "n2", "");
+    fleet.await_alarm("60 days ahead");
+    assert_first_record_stays(&fleet, &logs);
+}
+
 /// Two nodes stand for three of which one is down. n2 has the right time, and this host shares the clock of n1.
 #[test]
 fn a_host_that_is_ahead_with_half_of_the_nodes_trims_and_prunes_nothing_young() {
