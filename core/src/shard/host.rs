@@ -18,7 +18,7 @@ use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
 use crate::log::block::expand::Expansion;
 use crate::log::segment::span::Usage;
-use crate::topology::{Report, Settings, Topology};
+use crate::topology::{Report, Topology};
 
 /// An input of [`Shard::step_event`].
 #[derive(Debug)]
@@ -178,7 +178,7 @@ impl Shard {
                 self.cx.deadline = self.cx.now;
             }
             Event::Learn(state) => self.peers().learn(state),
-            Event::CatalogRead(revision) => self.requests.settings = Settings::Needs(revision),
+            Event::CatalogRead(revision) => self.confirm_settings(revision),
             Event::Agreement(agreement) => self.cx.set_agreement(agreement),
             Event::CertificateExpired if !self.is_open() => {}
             Event::CertificateExpired => self.peers().report_expired_certificate(),

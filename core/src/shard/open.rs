@@ -199,11 +199,17 @@ impl Shard {
         Ok(shard)
     }
 
+    /// Lets retention begin at this revision of the catalog, and the wall clock date new segments.
+    pub(super) fn confirm_settings(&mut self, revision: u64) {
+        self.requests.settings = Settings::Needs(revision);
+        self.cx.is_clock_checked = true;
+    }
+
     fn apply(&mut self, setup: Setup) {
         self.upkeep.is_deferred = setup.has_short_turns;
         self.cx.writes_batches = setup.writes_batches;
         if !setup.awaits_catalog {
-            self.requests.settings = Settings::Needs(0);
+            self.confirm_settings(0);
         }
         if !setup.balances_leaders {
             self.replication.balancer.disable();

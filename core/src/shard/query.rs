@@ -8,7 +8,7 @@ use crate::archive::Tier;
 use crate::frame::v2::ClusterState;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::arena::Region;
-use crate::topology::{ReplicaEnd, ReplicaSummary, Settings};
+use crate::topology::{ReplicaEnd, ReplicaSummary};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a>(&'a Shard);
@@ -102,13 +102,11 @@ impl<'a> Query<'a> {
                 let from = archived.map_or(group.start().0, |it| it.end());
                 let (cx, members) = (&self.0.cx, group.raft().membership());
                 let voters = group.raft().configuration();
-                // A node that has not read the catalog may be about to hear that its clock is wrong.
-                let has_started = self.0.requests.settings != Settings::Unconfirmed;
                 let dates = cx
                     .time()
                     .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members))
                     .map(|dates| dates.including(cx.peers_time()))
-                    .filter(|dates| dates.is_confirmed || has_started);
+                    .filter(|dates| dates.is_confirmed || cx.is_clock_checked);
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),

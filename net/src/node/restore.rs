@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ringwood_core::compaction::Restoration;
-use ringwood_core::id::{GroupId, Index, Offset, ShardId, Term};
+use ringwood_core::id::{GroupId, Index, Offset, ShardId, Term, UnixSeconds};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::checkpoint::Checkpoint;
 use ringwood_core::log::offline::image::{LogImage, SegmentPart, write_journal};
@@ -13,7 +13,6 @@ use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::shard::{Shape, directory_tag, shard_tag};
 use ringwood_core::topology::Level;
 
-use crate::clock;
 use crate::config::from_backup::Restored;
 pub use crate::config::from_backup::Source;
 use crate::config::{Layout, shard_directory, writable_base};
@@ -115,7 +114,8 @@ impl Restore {
             previous_term: Term(0),
             previous_sum: 0,
             previous_size: 0,
-            made_at: clock::date(),
+            // No peer has checked this host's clock. The running node dates the records with its next segment.
+            made_at: UnixSeconds(0),
             state: StatePlace::NONE,
         };
         let segment_size = SHAPE.segment_size(log, size);

@@ -1,5 +1,6 @@
 //! A node with a wrong wall clock is reported, and deletes nothing early.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use ringwood_testing::http::scrape;
@@ -21,11 +22,17 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
     fleet.await_records("brief", "");
 }
 
-/// Starts a node whose clock is behind by as many days as the file `days-behind` has bytes.
-fn start_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+/// A library that sets a process's clock back by as many days as the file `days-behind` has bytes.
+fn build_clock(fleet: &Fleet) -> PathBuf {
     let library = fleet.dir("clocks.so");
     let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
+    library
+}
+
+/// Starts a node with that clock.
+fn start_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+    let library = build_clock(fleet);
     skip_journal_fill(&fleet.dir(name));
     let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));
     fleet.running.insert(name.into(), start(serve.env("LD_PRELOAD", library)));
@@ -276,6 +283,68 @@ fn a_node_that_starts_alone_with_a_clock_ahead_expires_nothing() {
     start_with_own_clock(&mut fleet, "n2", "");
     fleet.await_alarm("60 days ahead");
     assert_first_record_stays(&fleet, &logs);
+}
+
+/// A topic with these options starts a segment after each MiB.
+const SMALL_SEGMENTS: &str =
+    "-r 1 -c retention.ms=604800000 -c retention.bytes=100000000 -c segment.bytes=1048576 --wait";
+const LARGE_RECORD_COUNT: usize = 40;
+
+fn fill_segments(fleet: &Fleet, args: &str) {
+    let line = "x".repeat(500_000) + "\n";
+    for _ in 0..LARGE_RECORD_COUNT / 2 {
+        fleet.feed(&format!("append {args}"), &line.repeat(2));
+    }
+}
+
+/// Another log on the same node shows that retention has run.
+fn count_after_retention(fleet: &Fleet, log: &str) -> usize {
+    let node = fleet.leader_of(log);
+    fleet.change("log create brief --retain-for 1s");
+    eventually("that node leads", || {
+        fleet.succeeds(&format!("leader transfer brief {node} --yes"))
+    });
+    await_expiry(fleet);
+    await_expiry(fleet);
+    fleet.run(&format!("read {log}")).lines().count()
+}
+
+#[test]
+fn records_that_a_host_with_a_clock_behind_has_restored_are_not_old() {
+    let mut fleet = Fleet::start(1, "--logs first");
+    fleet.run(&format!("topic create t {SMALL_SEGMENTS}"));
+    fill_segments(&fleet, "t-0");
+    fleet.run("backup create copy");
+    fleet.destroy("n1");
+
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    let voters = format!("n1={}", fleet.addresses["n1"]);
+    let mut restore =
+        fleet.command(&format!("backup restore copy n1 --node n1 --cluster c --voters {voters}"));
+    succeed(restore.env("LD_PRELOAD", build_clock(&fleet)), "");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert_eq!(count_after_retention(&fleet, "t-0"), LARGE_RECORD_COUNT);
+}
+
+#[test]
+fn records_that_a_node_with_a_clock_behind_has_stored_before_it_heard_a_peer_are_not_old() {
+    let mut fleet = Fleet::start(3, "--logs first");
+    fleet.run(&format!("topic create t {SMALL_SEGMENTS}"));
+    let (names, node) = (["n1", "n2", "n3"], fleet.leader_of("t-0"));
+    for name in names {
+        fleet.kill(name);
+    }
+    std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
+    start_with_own_clock(&mut fleet, &node, "");
+    fill_segments(&fleet, &format!("t-0 --endpoints {}", fleet.addresses[&node]));
+
+    fleet.kill(&node);
+    for name in names {
+        fleet.serve(name, "--no-balance");
+    }
+    fleet.await_health();
+    assert_eq!(count_after_retention(&fleet, "t-0"), LARGE_RECORD_COUNT);
 }
 
 /// Two nodes stand for three of which one is down. n2 has the right time, and this host shares the clock of n1.

@@ -104,7 +104,7 @@ pub struct SegmentHeader {
     /// Synced size of the previous segment without its footer, or 0. Bytes after that footer are
     /// not valid data.
     pub previous_size: u64,
-    /// Creation time. All blocks in earlier segments are at least this old.
+    /// Creation time, or 0 if it is unknown. All blocks in earlier segments are at least this old.
     pub made_at: UnixSeconds,
     /// Describes the state that follows this sector.
     pub state: StatePlace,

@@ -34,6 +34,9 @@ pub(crate) struct Context {
     /// That date, or the peers' if they show it to be wrong. Segments are dated by the later of the two, and
     /// expire by the earlier, because a replica may become its log's only one.
     pub(crate) agreed_date: UnixSeconds,
+    /// The node has asked its peers for the time since its start. Until then, it may be about to hear that its
+    /// clock is wrong.
+    pub(crate) is_clock_checked: bool,
     /// The peers' wall clocks.
     pub(crate) clocks: Clocks,
     /// The node's, which also hears the peers that share no log with this shard.
@@ -74,6 +77,7 @@ impl Context {
             date: UnixSeconds(0),
             dated_at: now,
             agreed_date: UnixSeconds(0),
+            is_clock_checked: false,
             clocks: Clocks::default(),
             agreement: Agreement::default(),
             deadline: now,
@@ -103,6 +107,11 @@ impl Context {
             let correction = self.clocks.correction_by_peers(self.now, time);
             UnixSeconds((time / 1000).saturating_add_signed(correction))
         });
+    }
+
+    /// The date of a new segment, or 0 for none.
+    pub(crate) fn segment_date(&self) -> UnixSeconds {
+        if self.is_clock_checked { self.date.max(self.agreed_date) } else { UnixSeconds(0) }
     }
 
     /// See [`Agreement::peers_time`].

@@ -183,7 +183,8 @@ impl SegmentMap {
         self.reentries.retain(|reentry| reentry.number >= number);
     }
 
-    /// The start that retention allows; `None` if no segment has expired.
+    /// The start that retention allows; `None` if no segment has expired. A segment's age is that of the next
+    /// one that has a date.
     pub(crate) fn kept_from(&self, retention: &Retention, date: UnixSeconds) -> Option<Offset> {
         let mut size: u64 = self.files.iter().map(|file| file.size).sum();
         let mut kept = None;
@@ -193,12 +194,13 @@ impl SegmentMap {
             let age = date.0.saturating_sub(made_at.0);
             // Both dates are whole seconds, so the true age may be almost one less.
             let is_old = retention.seconds.is_some_and(|max| is_dated && age > max);
-            let is_more = retention.bytes.is_some_and(|min| size - file.size >= min);
-            if !is_old && !is_more {
+            size -= file.size;
+            let is_more = retention.bytes.is_some_and(|min| size >= min);
+            if is_old || is_more {
+                kept = Some(next.header.first_offset);
+            } else if made_at.0 > 0 {
                 break;
             }
-            size -= file.size;
-            kept = Some(next.header.first_offset);
         }
         kept
     }
@@ -541,6 +543,24 @@ mod tests {
         assert_eq!(kept(None, Some(50), 999), Some(32));
         assert_eq!(kept(None, Some(50), 0), None);
         assert_eq!(kept(Some(2 * size), Some(50), 250), Some(32), "either limit trims");
+    }
+
+    #[test]
+    fn segments_without_a_date_expire_with_the_next_dated_one() {
+        let kept = |dates: [u64; 4], bytes, date| {
+            let mut map = map(4);
+            for (file, made_at) in map.files.iter_mut().zip(dates) {
+                file.header.made_at = UnixSeconds(made_at);
+            }
+            let kept = map.kept_from(&Retention { bytes, seconds: Some(50) }, UnixSeconds(date));
+            kept.map(|offset| offset.0)
+        };
+        assert_eq!(kept([0, 0, 0, 0], None, 999), None);
+        assert_eq!(kept([0, 0, 200, 300], None, 250), None);
+        assert_eq!(kept([0, 0, 200, 300], None, 251), Some(32));
+        assert_eq!(kept([0, 0, 0, 300], Some(3 * FILE_SIZE), 251), Some(16));
+        // A young segment still protects a later one whose clock was behind.
+        assert_eq!(kept([0, 300, 0, 100], None, 251), None);
     }
 
     #[test]

@@ -379,7 +379,7 @@ impl Storage<'_> {
             previous_term: base.term,
             previous_sum: base.sum,
             previous_size: map.last().map_or(0, |last| last.size),
-            made_at: self.cx.date.max(self.cx.agreed_date),
+            made_at: self.cx.segment_date(),
             state: place,
         };
         (header, bytes)
