@@ -95,6 +95,11 @@ impl Shard {
         self.replicas.quiescence.epoch()
     }
 
+    /// How much longer this node takes no log, because it was overrun.
+    pub(crate) fn remaining_rest(&self) -> Nanos {
+        self.replication.overload.rests_until.since(self.cx.now)
+    }
+
     pub(crate) fn balance_move_count(&self) -> u64 {
         self.replication.balancer.move_count
     }

@@ -85,6 +85,8 @@ const AUDIT_TIMEOUT_COUNT: u64 = 1_200;
 const AUDIT_SPAN: Nanos = Nanos::from_millis(60_000);
 /// Time for latency samples from a burst to expire: two measurement windows.
 const SETTLE_SPAN: Nanos = Nanos::from_millis(25_000);
+/// Time for a drained node to hand over its logs, once another node can take them.
+const HANDOVER_SPAN: Nanos = Nanos::from_millis(5_000);
 /// Length of the fault-free period that is added to runs with `is_watched`.
 const WATCH_SPAN: Nanos = Nanos::from_millis(5_000);
 /// Event limit for a ten-minute run. Reaching it indicates a livelock or a message storm.
@@ -317,6 +319,11 @@ fn run_quiet_period(world: &mut World<'_>, until: Nanos) {
     }
     world.resume_clients(false);
     run_until(world, world.now.after(SETTLE_SPAN));
+    // A drained node may have to wait for the end of another's rest before it can hand over its logs.
+    let rest = shards(world).map(Shard::remaining_rest).max().unwrap_or_default();
+    if rest > Nanos(0) {
+        run_until(world, until.min(world.now.after(rest).after(HANDOVER_SPAN)));
+    }
     let quiet = QuietPeriod::new(world);
     run_until(world, until);
     quiet.check(world);

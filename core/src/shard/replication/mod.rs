@@ -41,7 +41,7 @@ pub(super) struct ReplicationState {
     stall: Stall,
     links: links::LinkWatch,
     full: full::FullWatch,
-    overload: overload::Overload,
+    pub(super) overload: overload::Overload,
     takeovers: Takeovers,
     pulls: Pulls,
     referrals: Referrals,

@@ -20,10 +20,10 @@ const SLOW_AFTER: Nanos = Nanos::from_millis(1_000);
 const REST: Nanos = Nanos::from_millis(30_000);
 
 #[derive(Debug, Default)]
-pub(super) struct Overload {
+pub(crate) struct Overload {
     report_at: Nanos,
     slow_since: Option<Nanos>,
-    rests_until: Nanos,
+    pub(crate) rests_until: Nanos,
 }
 
 impl Replication<'_> {
