@@ -318,12 +318,11 @@ fn run_quiet_period(world: &mut World<'_>, until: Nanos) {
         return;
     }
     world.resume_clients(false);
-    run_until(world, world.now.after(SETTLE_SPAN));
+    let handover_from = world.now.after(SETTLE_SPAN.since(HANDOVER_SPAN));
+    run_until(world, handover_from);
     // A drained node may have to wait for the end of another's rest before it can hand over its logs.
     let rest = shards(world).map(Shard::remaining_rest).max().unwrap_or_default();
-    if rest > Nanos(0) {
-        run_until(world, until.min(world.now.after(rest).after(HANDOVER_SPAN)));
-    }
+    run_until(world, until.min(handover_from.after(rest).after(HANDOVER_SPAN)));
     let quiet = QuietPeriod::new(world);
     run_until(world, until);
     quiet.check(world);
