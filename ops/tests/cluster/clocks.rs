@@ -309,8 +309,8 @@ fn count_after_retention(fleet: &Fleet, log: &str) -> usize {
     fleet.run(&format!("read {log}")).lines().count()
 }
 
-#[test]
-fn records_that_a_host_with_a_clock_behind_has_restored_are_not_old() {
+/// Restores the large records into the stopped node n1, on a host whose clock is 60 days behind.
+fn restored_fleet() -> Fleet {
     let mut fleet = Fleet::start(1, "--logs first");
     fleet.run(&format!("topic create t {SMALL_SEGMENTS}"));
     fill_segments(&fleet, "t-0");
@@ -322,9 +322,27 @@ fn records_that_a_host_with_a_clock_behind_has_restored_are_not_old() {
     let mut restore =
         fleet.command(&format!("backup restore copy n1 --node n1 --cluster c --voters {voters}"));
     succeed(restore.env("LD_PRELOAD", build_clock(&fleet)), "");
+    fleet
+}
+
+#[test]
+fn records_that_a_host_with_a_clock_behind_has_restored_are_not_old() {
+    let mut fleet = restored_fleet();
     fleet.serve("n1", "");
     fleet.await_health();
     assert_eq!(count_after_retention(&fleet, "t-0"), LARGE_RECORD_COUNT);
+}
+
+/// The second run is 60 days after the first. Nothing is appended to the restored log.
+#[test]
+fn restored_records_age_from_the_first_run_of_their_node() {
+    let mut fleet = restored_fleet();
+    serve_with_own_clock(&mut fleet, "n1", "");
+    assert_eq!(count_after_retention(&fleet, "t-0"), LARGE_RECORD_COUNT);
+
+    fleet.kill("n1");
+    fleet.serve("n1", "");
+    fleet.await_records("t-0", "");
 }
 
 #[test]
