@@ -338,8 +338,9 @@ impl Cleaner {
             (settings.lag_min_ms.unwrap_or(0), settings.tombstone_millis());
         let stable_end = step.offsets.stable_end;
         let replacing_end = self.appended.older_than(lag_min_ms, now).min(stable_end);
-        // The last record stays in the main log. A consumer reaches the end only by reading it.
-        let end = replacing_end.min(stable_end.saturating_sub(1));
+        // The last replacing record stays in the main log. A consumer reaches the log's end only by reading a
+        // record, and each later record then makes another run due.
+        let end = replacing_end.saturating_sub(1);
         Goal {
             replacing_end: replacing_end.max(manifest.end),
             end: end.max(manifest.end),

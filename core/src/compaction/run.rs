@@ -54,6 +54,16 @@ pub(super) struct Goal {
     pub(super) tombstone_ms: u64,
 }
 
+impl Goal {
+    /// Leaves the records from `offset` on to the next run. The last replacing record stays in the main log,
+    /// because a single record there makes no run due.
+    fn stop_before(&mut self, offset: u64) {
+        assert!(offset < self.replacing_end, "a goal only shrinks");
+        self.replacing_end = offset;
+        self.end = self.end.min(offset - 1);
+    }
+}
+
 /// What another cleaner needs to continue a run. Each of its chunks has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Attempt {
@@ -178,12 +188,11 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
                     _ if it.offset >= goal.replacing_end => break,
                     None => first_keyless = first_keyless.or(Some(it.offset)),
                     Some(key) if keys.insert(key, it.offset) => {}
-                    Some(_) => goal.replacing_end = it.offset,
+                    Some(_) => goal.stop_before(it.offset),
                 }
                 size_max += it.message.size() as u64 + RECORD_OVERHEAD_MAX;
             }
         }
-        goal.end = goal.end.min(goal.replacing_end);
         let survivors = first_keyless.into_iter().chain(keys.lowest());
         Ok(Index { first_survivor: survivors.fold(goal.end, u64::min), keys, size_max })
     }

@@ -518,6 +518,40 @@ fn the_ratio_and_the_lags_decide_when_a_run_starts() {
 }
 
 #[test]
+fn the_last_record_replaces_earlier_ones_after_a_run_for_which_it_was_too_young() {
+    let (world, mut cleaner) = (World::new(0), cleaner(0));
+    let policy = eager(|log| log.compaction.lag_min_ms = Some(800));
+    let mut offsets_after = |millis| {
+        settle(&world, &mut cleaner, &policy);
+        world.pass(millis);
+        settle(&world, &mut cleaner, &policy);
+        world.offsets_read()
+    };
+    world.put("a", Some("first"));
+    world.put("a", Some("second"));
+    assert_eq!(offsets_after(400), [0, 1]);
+    world.put("a", None);
+    assert_eq!(offsets_after(400), [1, 2]);
+    assert_eq!(offsets_after(399), [1, 2]);
+    assert_eq!(offsets_after(1), [2]);
+}
+
+#[test]
+fn the_last_record_replaces_earlier_ones_after_a_run_whose_table_had_no_room_for_its_key() {
+    let policy = eager(|_| ());
+    for key_count in 0..2 * SMALL.slot_count {
+        let (world, mut cleaner) = (World::new(0), cleaner(0));
+        world.put("deleted", Some("value"));
+        world.put("other", Some("value"));
+        settle(&world, &mut cleaner, &policy);
+        (0..key_count).for_each(|key| world.put(&key.to_string(), Some("value")));
+        world.put("deleted", None);
+        settle(&world, &mut cleaner, &policy);
+        assert_eq!(world.offsets_read(), Vec::from_iter(1..world.end()), "{key_count} keys");
+    }
+}
+
+#[test]
 fn a_wrong_clock_neither_removes_a_tombstone_early_nor_keeps_it_for_good() {
     for skews in [[0, 1 << 35], [1 << 35, 0], [0, -1 << 35], [-1 << 35, 0]] {
         let (world, mut first, policy) = (World::new(0), cleaner(0), eager(|_| ()));
