@@ -434,4 +434,26 @@ pub(super) mod tests {
         link.redial_now(soon);
         assert!(link.socket().is_some() && link.due_at().is_none());
     }
+
+    /// Whether a link that queues a frame keeps the memory of the frame's payload.
+    fn shares_payload(link: &mut Link) -> bool {
+        let payload = Bytes::from(vec![0; 8]);
+        let mut frame = Outgoing { head: vec![0; 8].into(), payload: <_>::default() };
+        frame.payload.push(payload.clone());
+        let size = link.outbox.size();
+        link.send(BEGIN, frame);
+        assert_eq!(link.outbox.size(), size + 16);
+        !payload.is_unique()
+    }
+
+    #[test]
+    fn a_frame_that_cannot_leave_soon_is_copied() {
+        let mut link = Link::new(BEGIN, NodeId(2), Some(([127, 0, 0, 1], 7401).into()), Lane::Bulk);
+        assert!(!shares_payload(&mut link), "the link is down");
+        dial(&mut link, BEGIN);
+        link.on_connected(BEGIN);
+        assert!(shares_payload(&mut link));
+        link.outbox.push_bytes(vec![0; link.room(BEGIN) as usize].into());
+        assert!(!shares_payload(&mut link), "the window is full");
+    }
 }

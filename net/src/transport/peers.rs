@@ -294,6 +294,8 @@ mod tests {
     use ringwood_core::frame::header::ClusterTag;
     use ringwood_core::frame::v2;
     use ringwood_core::id::ClusterId;
+    use ringwood_core::placement::Placement;
+    use ringwood_core::topology::Voter;
 
     use super::super::link::DIAL_TIMEOUT;
     use super::super::link::tests::{BEGIN, dial};
@@ -443,6 +445,54 @@ mod tests {
         for (peer, lost_at) in [(0, BEGIN.after(MINUTE)), (1, BEGIN.after(DIAL_TIMEOUT))] {
             peers.link(LaneId { peer, lane: 1 }).on_lost(lost_at, None);
             assert_eq!(peers.deadline(), Some(lost_at));
+        }
+    }
+
+    const OTHER: NodeId = NodeId(3);
+
+    /// Links to these of the nodes 2 and 3.
+    fn set_nodes(peers: &mut Peers, nodes: &[NodeId]) {
+        let voter = |id: NodeId| Voter {
+            id,
+            name: format!("n{}", id.0),
+            address: format!("127.0.0.1:{}", id.0),
+        };
+        let topology = Topology::fixed(&[PEER, OTHER].map(voter), &[], &Placement::SINGLE);
+        peers.set_nodes(BEGIN, nodes, &topology);
+    }
+
+    fn two_peers(relayed: BTreeMap<NodeId, String>) -> Peers {
+        let ring = Ring::with_backend(&RingOptions::default(), IoBackend::Auto).expect("a ring");
+        let resolver = Resolver::start(ring.waker(), |_| Vec::new()).expect("a thread");
+        let mut peers = Peers::new(relayed, resolver);
+        set_nodes(&mut peers, &[PEER, OTHER]);
+        peers
+    }
+
+    #[test]
+    fn only_a_removed_peer_loses_its_links_and_its_reports_of_room() {
+        let mut peers = two_peers(BTreeMap::new());
+        set_nodes(&mut peers, &[OTHER]);
+        assert_eq!(Vec::from_iter(peers.lanes.iter().map(Lanes::peer)), [NO_PEER, OTHER]);
+        let mut reported = Vec::new();
+        peers.report_rooms(BEGIN, |peer, lane, _| reported.push((peer, lane)));
+        assert_eq!(reported, [(OTHER, Lane::Data), (OTHER, Lane::Bulk)]);
+    }
+
+    #[test]
+    fn a_relayed_peer_is_never_dialled_at_a_gossiped_address() {
+        let mut peers = two_peers(BTreeMap::from([(PEER, "127.0.0.1:9".to_owned())]));
+        let moved = SocketAddr::from(([127, 0, 0, 2], 1));
+        peers.set_gossiped(&BTreeMap::from([(PEER, moved), (OTHER, moved)]));
+        let gossiped = [0, 1].map(|peer| peers.link(LaneId { peer, lane: 0 }).gossiped);
+        assert_eq!(gossiped, [None, Some(moved)]);
+    }
+
+    #[test]
+    fn a_sibling_is_the_named_lane_of_the_same_peer() {
+        let control = LaneId { peer: 1, lane: 0 };
+        for (position, lane) in LANES.into_iter().enumerate() {
+            assert_eq!(control.sibling(lane), LaneId { peer: 1, lane: position });
         }
     }
 }

@@ -338,4 +338,15 @@ mod tests {
         outbox.cut();
         assert!(outbox.is_empty());
     }
+
+    #[test]
+    fn a_send_ends_before_the_slice_that_would_exceed_its_size() {
+        for (second_size, slice_count) in [(10, 2), (11, 1), (12, 1)] {
+            let (mut outbox, mut batch) = (Outbox::new(), Vec::new());
+            outbox.push_bytes(vec![0; SEND_SIZE_MAX - 10].into());
+            outbox.push_bytes(vec![0; second_size].into());
+            outbox.take_batch(Nanos(1), &mut batch);
+            assert_eq!(batch.len(), slice_count, "{second_size} bytes");
+        }
+    }
 }
