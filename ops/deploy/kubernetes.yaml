@@ -86,7 +86,7 @@ spec:
       containers:
         - name: ringwood
           # Build it from the Dockerfile, and push it to your registry.
-          image: ringwood:0.1.7
+          image: ringwood:0.2.0
           args: [serve, --config, /etc/ringwood/ringwood.toml]
           envFrom:
             - configMapRef: { name: ringwood }

@@ -16,7 +16,7 @@ use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::{Nodes, skip};
 
 /// The only release that `.ci/run` builds. `.ci/soak releases` builds all.
-pub(crate) const NEWEST: &str = "0.1.6";
+pub(crate) const NEWEST: &str = "0.1.7";
 
 /// The binary of a release, from the folder that `RINGWOOD_RELEASED` names or from `target/released`.
 /// Skips the test and returns `None` if it cannot run.
