@@ -190,6 +190,18 @@ tests:
               description: "'ringwood consumer describe' shows its lag by partition."
   - interval: 1m
     input_series:
+      - { series: 'ringwood_consumer_lost_records{job="ringwood",instance="n1",group="earlier"}', values: 90 stale }
+      - { series: 'ringwood_consumer_lost_records{job="ringwood",instance="n1",group="g"}', values: _x15 90 stale }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RingwoodConsumerLostRecords
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringwood, group: g }
+            exp_annotations:
+              summary: "Records were deleted before consumer group g read them."
+              description: "Raise the topic's retention, or delete the group if it is unused."
+  - interval: 1m
+    input_series:
       - { series: 'ringwood_certificate_expires_soon{job="ringwood",instance="bad",kind="node"}', values: 0+0x20 }
       - { series: 'ringwood_certificate_expires_soon{job="ringwood",instance="bad",kind="ca"}', values: 1+0x20 }
     alert_rule_test:

@@ -110,6 +110,12 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} is falling behind."
           description: "'ringwood consumer describe' shows its lag by partition."
+      - alert: RingwoodConsumerLostRecords
+        expr: max without (instance) (max_over_time(ringwood_consumer_lost_records[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Records were deleted before consumer group {{ $labels.group }} read them."
+          description: "Raise the topic's retention, or delete the group if it is unused."
       - alert: RingwoodCertificateExpiring
         expr: ringwood_certificate_expires_soon == 1
         for: 10m

@@ -12,6 +12,7 @@
 //! | `classic`, `offsets` | the state of one group; no I/O and no clock |
 //! | `consumer` | likewise, with the `consumer` protocol (KIP-848) |
 //! | `outdated` | commits for records that are gone |
+//! | `losses` | records that were deleted before a group read them |
 //! | `backlog`, `record`, `store` | the log, and its records in Kafka's format |
 //! | `transaction` | transactions, which share the coordinator and its log |
 //! | `report` | offsets and lag for the command line and metrics |
@@ -23,6 +24,7 @@ mod classic;
 mod consumer;
 pub(crate) mod edit;
 mod election;
+mod losses;
 mod offsets;
 mod outdated;
 mod quota;

@@ -6,6 +6,7 @@ use ringwood_net::client::{Client, ClusterStatus, FetchError};
 
 use super::classic::member::Profile;
 use super::classic::membership::Membership;
+use super::losses::lost_count;
 use super::offsets::Partition;
 use super::store;
 use super::table::Group;
@@ -61,6 +62,8 @@ pub struct PartitionOffset {
     pub end_offset: Option<u64>,
     /// The stored records from `committed` on, or all of them if nothing is committed.
     pub lag: Option<u64>,
+    /// The records from `committed` on that retention or a trim has deleted. The group's next commit resets it.
+    pub lost: u64,
 }
 
 /// All consumer groups, by name.
@@ -136,6 +139,9 @@ fn partitions(status: &ClusterStatus, group: &Group) -> Vec<PartitionOffset> {
             committed,
             end_offset: log.map(|it| it.end_offset),
             lag: log.map(|it| it.end_offset.saturating_sub(unread_from(it.first_offset))),
+            lost: committed
+                .zip(log)
+                .map_or(0, |(offset, log)| lost_count(offset, log.first_offset)),
         })
     });
     partitions.collect()

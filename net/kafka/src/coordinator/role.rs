@@ -137,6 +137,7 @@ impl Coordinator {
             error = write => matches!(error, Some(Err(AppendError::StaleToken { .. }))),
             () = self.send_steps(token) => false,
             () = self.serve_aborts() => false,
+            () = self.report_losses() => false,
         }
     }
 

@@ -2,7 +2,7 @@
 
 mod edit;
 
-use ringwood_kafka::ConsumerGroup;
+use ringwood_kafka::{ConsumerGroup, PartitionOffset};
 use ringwood_net::client::FetchError;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
@@ -101,6 +101,12 @@ fn describe(groups: &[ConsumerGroup], name: &str, global: &Global) -> Result<Exi
     }
     let mut text = output::table_text(&mut table);
     text += &format!("\n{}\n", summary(group));
+    for it in group.partitions.iter().filter(|it| it.lost > 0) {
+        let PartitionOffset { topic, partition, lost, .. } = it;
+        text += &format!(
+            "lost: {lost} records of {topic} partition {partition} were deleted before the group read them\n"
+        );
+    }
     print(global, &document(group), &text)
 }
 
@@ -130,6 +136,7 @@ fn document(group: &ConsumerGroup) -> Value {
             "committed": it.committed.map(Wide),
             "end_offset": it.end_offset.map(Wide),
             "lag": it.lag.map(Wide),
+            "lost": Wide(it.lost),
         })
     });
     let clients = group.clients.iter().map(|(id, it)| {

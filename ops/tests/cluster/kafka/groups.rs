@@ -3,6 +3,7 @@
 mod consumer;
 mod edit;
 mod failover;
+mod losses;
 mod monitors;
 mod outdated;
 mod restore;
@@ -27,7 +28,7 @@ fn start(serve_args: &str) -> Brokers {
 
 /// Waits until one of the running nodes coordinates the groups and is `wanted`.
 #[track_caller]
-fn await_coordinator(brokers: &Brokers, wanted: impl Fn(&str) -> bool) -> String {
+pub(super) fn await_coordinator(brokers: &Brokers, wanted: impl Fn(&str) -> bool) -> String {
     let mut found = None;
     eventually("a wanted node coordinates", || {
         let mut names = brokers.fleet.running.keys();

@@ -38,6 +38,8 @@ pub(super) struct Lags {
     pub(super) topics: Vec<([String; 2], u64)>,
     /// By group, topic and partition.
     pub(super) partitions: Vec<([String; 3], u64)>,
+    /// The groups whose unread records were deleted, and how many.
+    pub(super) losses: Vec<([String; 1], u64)>,
 }
 
 /// Only the leader of the groups' log has these, because they take a survey of the cluster, and so that
@@ -52,7 +54,9 @@ pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lag
     let groups = all.groups.iter().filter(|it| sees_group(&it.0));
     let topics = all.topics.iter().filter(|it| sees(&it.0));
     let partitions = all.partitions.iter().filter(|it| sees(&it.0));
+    let losses = all.losses.iter().filter(|([group], _)| sees_group(group));
     Some(Lags {
+        losses: losses.take(SERIES_COUNT_MAX).cloned().collect(),
         groups: groups.cloned().collect(),
         topics: topics.take(SERIES_COUNT_MAX).cloned().collect(),
         partitions: partitions.take(SERIES_COUNT_MAX).cloned().collect(),
@@ -88,7 +92,12 @@ async fn load(client: &Client) -> Result<Vec<ConsumerGroup>, String> {
 
 fn lags_of(all: Vec<ConsumerGroup>) -> Lags {
     let (mut groups, mut topics, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
+    let mut losses = Vec::new();
     for ConsumerGroup { name, state, partitions: offsets, .. } in &all {
+        let lost_count = offsets.iter().map(|it| it.lost).fold(0, u64::saturating_add);
+        if lost_count > 0 {
+            losses.push((name, lost_count));
+        }
         let is_rebalancing = !matches!(state.as_str(), "Stable" | "Empty");
         groups.extend(total_lag(offsets).map(|lag| (name.clone(), lag, is_rebalancing)));
         let by_topic = offsets.chunk_by(|a, b| a.topic == b.topic);
@@ -98,6 +107,7 @@ fn lags_of(all: Vec<ConsumerGroup>) -> Lags {
     groups.sort_by_key(|(_, lag, _)| Reverse(*lag));
     Lags {
         groups,
+        losses: largest(losses, |name| [name.clone()]),
         topics: largest(topics, |it| it.map(String::clone)),
         partitions: largest(partitions, |(name, it)| {
             [name.clone(), it.topic.clone(), it.partition.to_string()]
