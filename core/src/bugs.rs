@@ -255,6 +255,8 @@ UncommittedFenceIgnored,
     FetchReadsUncharged,
     /// After kept records, a response takes a stored batch that starts below them.
     FetchOffsetsGoBack,
+    /// A response lists an aborted transaction, and continues past its marker, which cleaning has removed.
+    FetchPassesCleanedMarker,
 }
 
 #[cfg(feature = "bugs")]

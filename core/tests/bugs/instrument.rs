@@ -66,7 +66,8 @@ impl Instrument {
             Bug::FetchKeepsPagesAfterSeek
             | Bug::FetchIgnoresPosition
             | Bug::FetchReadsUncharged
-            | Bug::FetchOffsetsGoBack => None,
+            | Bug::FetchOffsetsGoBack
+            | Bug::FetchPassesCleanedMarker => None,
             // Caught by longer runs, in `core/tests/it/seeds.rs`.
             Bug::OneClockExpiresRecords => None,
             // Caught by the model test, in `ops/tests/cluster/model/bugs.rs`.

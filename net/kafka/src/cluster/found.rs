@@ -99,6 +99,12 @@ impl Found {
         matches!(part, Some(Part::Batch { offset: first, .. }) if *first < offset)
     }
 
+    /// Whether it has a transaction's marker at this offset.
+    pub(crate) fn has_marker(&self, offset: u64) -> bool {
+        let position = self.parts.partition_point(|part| part.end() <= offset);
+        matches!(self.parts.get(position), Some(Part::Marker(it)) if it.0.offset == offset)
+    }
+
     /// The memory that it holds, with its decoded records.
     pub(crate) fn memory_size(&self) -> usize {
         let decoded_size = |part: &Part| match part {

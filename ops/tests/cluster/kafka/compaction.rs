@@ -1,17 +1,23 @@
 //! Compacted topics.
 
+use std::time::Duration;
+
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, FetchRequest, FetchResponse, ListOffsetsRequest, MetadataRequest,
+};
 use kafka_protocol::records::Record;
-use ringwood_testing::kafka::{Raw, batches, encode, fetch, record, records, text};
+use ringwood_testing::kafka::transaction::begin;
+use ringwood_testing::kafka::{Raw, batches, encode, fetch, produce, record, records, text};
 use ringwood_testing::{eventually, stderr};
 
 use super::Brokers;
+use super::groups::await_coordinator;
 use super::topics::{alter, settings};
 
 /// Reads as a consumer does, and returns the offsets.
@@ -135,4 +141,58 @@ fn a_node_that_cannot_store_the_catalog_keeps_records_and_serves_new_topics() {
     assert!(warning.contains(&leader), "{warning}");
     std::fs::remove_dir(&blocker).unwrap();
     fleet.await_health();
+}
+
+/// A broker that does not lead the partition reads ahead, so one response can span a run of the cleaner.
+#[test]
+fn a_response_does_not_continue_past_the_cleaned_marker_of_an_abort_that_it_lists() {
+    const ABORTED_COUNT: i64 = 400;
+    const MARKER: i64 = ABORTED_COUNT + 1;
+    let brokers = Brokers::start(3, "--no-balance");
+    let fleet = &brokers.fleet;
+    fleet.run("topic create t --wait");
+    let leader = fleet.leader_of("t-0");
+    let follower = brokers.addresses.keys().find(|name| **name != leader).unwrap();
+    // The first coordinator creates the groups' log, and then leaves its role to that log's leader.
+    await_coordinator(&brokers, |_| true);
+    let coordinator = await_coordinator(&brokers, |name| name == fleet.leader_of("__kafka_groups"));
+    let (broker, mut writer) = (&brokers.addresses[&coordinator], brokers.connect(&coordinator));
+
+    let abort = begin(broker, "w").with_committed(false);
+    let lags = "-c min.compaction.lag.ms=1000 -c max.compaction.lag.ms=1000";
+    fleet.run(&format!("topic alter t -c cleanup.policy=compact {lags} --yes"));
+    for sequence in 1..ABORTED_COUNT as i32 {
+        let record = Record {
+            key: Some("key".into()),
+            transactional: true,
+            producer_id: abort.producer_id.0,
+            producer_epoch: abort.producer_epoch,
+            sequence,
+            ..record(vec![0; 1_000])
+        };
+        writer.send(9, &produce("t", 0, record).with_transactional_id(Some(text("w"))));
+        assert_eq!(writer.produced().error_code, 0);
+    }
+    let request = |from, size_max| fetch("t", &[from], size_max).with_isolation_level(1);
+    let partition = |mut response: FetchResponse| response.responses.remove(0).partitions.remove(0);
+    let (mut consumer, mut observer) = (brokers.connect(follower), brokers.connect(&leader));
+    // This request waits for the abort, which brings its broker a page of many batches.
+    consumer.send(11, &request(0, 1_500));
+    fleet.feed("append t-0 --key last", "1\n");
+    assert_eq!(Raw::connect(broker).call(3, &abort).error_code, 0);
+    fleet.feed("append t-0 --key last", "2\n");
+    let mut taken = records(&partition(consumer.receive::<FetchRequest>(11).unwrap()));
+
+    // The consumer takes one batch at a time until the cleaner has run, and then all that it can get.
+    let next_after = |taken: &[Record]| taken.last().map_or(0, |record| record.offset + 1);
+    let mut is_cleaned = || records(&partition(observer.call(11, &request(0, 1))))[0].offset > 0;
+    while next_after(&taken) < ABORTED_COUNT && !is_cleaned() {
+        taken = records(&partition(consumer.call(11, &request(next_after(&taken), 1_500))));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let rest = partition(consumer.call(11, &request(next_after(&taken).min(MARKER), 8 << 20)));
+    let offsets = Vec::from_iter(records(&rest).iter().map(|it| it.offset));
+    let lists_abort = rest.aborted_transactions.is_some_and(|listed| !listed.is_empty());
+    let passes_marker = offsets.last() > Some(&MARKER) && !offsets.contains(&MARKER);
+    assert!(!(lists_abort && passes_marker), "{offsets:?}");
 }

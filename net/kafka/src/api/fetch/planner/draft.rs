@@ -51,8 +51,8 @@ pub(super) struct Entry {
     pub(super) number: usize,
     pub(super) stage: Stage,
     pub(super) records: Pieces,
-    /// The first offset and the producer of each aborted transaction among the records.
-    pub(super) aborted: BTreeSet<(u64, u64)>,
+    /// The first offset and the producer of each aborted transaction among the records, with its marker's offset.
+    pub(super) aborted: BTreeMap<(u64, u64), u64>,
     pub(super) error: Option<Code>,
     /// The epoch and the offset to which the consumer must go back.
     pub(super) divergence: Option<(i32, u64)>,
@@ -97,6 +97,21 @@ impl Entry {
         current.map(|it| latest(it, self.offsets)).or(self.offsets)
     }
 
+    /// Whether the page may follow its records, which end at `next`. Otherwise the page starts the next response.
+    fn can_continue_with(&self, page: &Found, next: u64) -> bool {
+        // After kept records, the main log may start inside a batch, whose offsets would go back.
+        let goes_back = self.records.len() > 0
+            && page.is_within_batch(next)
+            && !bugs::is_on(Bug::FetchOffsetsGoBack);
+        // A consumer drops the batches of a listed producer until it meets the marker, or the response ends.
+        // Cleaning may have removed that marker since the earlier page was read.
+        let is_cleaned =
+            |marker: &u64| (next..page.end).contains(marker) && !page.has_marker(*marker);
+        let lacks_marker =
+            self.aborted.values().any(is_cleaned) && !bugs::is_on(Bug::FetchPassesCleanedMarker);
+        !goes_back && !lacks_marker
+    }
+
     /// The size of the large append that follows the partition's pages.
     pub(super) fn large_size(&self, partition: &Partition) -> Option<usize> {
         self.large.filter(|(offset, _)| *offset == partition.held_end()).map(|(_, size)| size)
@@ -112,8 +127,8 @@ enum Filled {
     AtEnd,
     /// With the bytes that remain of its limit.
     AtLimit(usize),
-    /// After kept records, the main log may start inside a batch, whose offsets would go back.
-    AtOverlap,
+    /// Its next page was read on the other side of a run of the cleaner, and does not fit its records.
+    AtSeam,
 }
 
 /// Whether the response may take records.
@@ -226,7 +241,7 @@ impl Draft {
             number,
             stage: Stage::Unresolved,
             records: Pieces::default(),
-            aborted: BTreeSet::new(),
+            aborted: BTreeMap::new(),
             error: None,
             divergence: None,
             has_offsets: false,
@@ -466,7 +481,7 @@ impl Draft {
                         self.use_room(unused_size);
                         self.cut(position);
                     }
-                    Filled::AtOverlap => self.cut(position),
+                    Filled::AtSeam => self.cut(position),
                 }
             }
             self.queue.pop_front_if(|first| *first == position);
@@ -482,12 +497,8 @@ impl Draft {
             return Filled::Redirected;
         }
         while let Some(page) = partition.pages.front().cloned() {
-            let has_records = self.entries[position].records.len() > 0;
-            if has_records
-                && page.is_within_batch(partition.next)
-                && !bugs::is_on(Bug::FetchOffsetsGoBack)
-            {
-                return Filled::AtOverlap;
+            if !self.entries[position].can_continue_with(&page, partition.next) {
+                return Filled::AtSeam;
             }
             self.add_page(now, position, partition, &page);
             if partition.next < page.end {
@@ -567,7 +578,7 @@ impl Draft {
             let first_offset = marker.transaction.first_offset;
             let is_omitted = bugs::is_on(Bug::FetchOmitsEarlierAbort) && first_offset < from;
             if from.max(first_offset) < next && !is_omitted {
-                entry.aborted.insert((first_offset, marker.transaction.producer));
+                entry.aborted.insert((first_offset, marker.transaction.producer), marker.offset);
             }
         }
         if size > 0 {

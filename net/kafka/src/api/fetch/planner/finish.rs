@@ -122,7 +122,7 @@ fn describe(partition: &Partition, entry: Option<&Entry>) -> wire::Partition {
         return data;
     };
     data.size = entry.records.len();
-    data.aborted = entry.aborted.iter().copied().collect();
+    data.aborted = entry.aborted.keys().copied().collect();
     data.error = entry.error;
     data.divergence = entry.divergence;
     if let (Some(_), Some(Resolution::Moved(node, epoch))) = (entry.error, &partition.resolution) {

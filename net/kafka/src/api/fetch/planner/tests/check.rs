@@ -1,7 +1,9 @@
 //! Checks each bound and each byte of a response against the logs.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use kafka_protocol::records::RecordBatchDecoder;
+use kafka_protocol::records::{Record, RecordBatchDecoder};
 use ringwood_core::client::Isolation;
 
 use super::log::Log;
@@ -128,12 +130,36 @@ fn split(mut bytes: Bytes) -> Vec<Bytes> {
     batches
 }
 
+/// How Kafka's clients apply a response's list of aborted transactions.
+struct AbortFilter {
+    /// The first offsets and producers that the batches have not reached.
+    listed: BTreeSet<(u64, u64)>,
+    aborting: BTreeSet<u64>,
+}
+
+impl AbortFilter {
+    /// Takes the next batch, and returns whether the consumer drops its records.
+    fn drops(&mut self, batch: &[Record]) -> bool {
+        let last = batch.last().unwrap();
+        let reached = self.listed.extract_if(.., |it| it.0 <= last.offset.cast_unsigned());
+        self.aborting.extend(reached.map(|(_, producer)| producer));
+        let producer = last.producer_id.cast_unsigned();
+        if last.control && last.key.as_deref() == Some(&[0; 4]) {
+            self.aborting.remove(&producer);
+        }
+        last.transactional && self.aborting.contains(&producer)
+    }
+}
+
 fn check_batches(log: &Log, asked: &Asked, partition: &Partition, batches: &[Bytes]) -> Vec<u64> {
     let from = asked.positions[&partition.index].0.offset.cast_unsigned();
     let isolation = isolation_of(&asked.request);
     let mut offsets = Vec::new();
+    let listed = partition.aborted.iter().copied().collect();
+    let mut filter = AbortFilter { listed, aborting: BTreeSet::new() };
     for batch in batches {
         let records = RecordBatchDecoder::decode(&mut batch.clone()).unwrap().records;
+        let is_dropped = filter.drops(&records);
         let is_formed = records[0].producer_id < 0;
         let is_too_large = batch.len() > BATCH_SIZE_MAX && records.len() > 1;
         assert!(!(is_formed && is_too_large), "a batch exceeds the topic's limit");
@@ -146,6 +172,9 @@ fn check_batches(log: &Log, asked: &Asked, partition: &Partition, batches: &[Byt
             assert!(offsets.last() < Some(&offset), "the offsets go back");
             let value = record.value.filter(|_| !record.control);
             assert_eq!(value, log.values[offset as usize], "the value at {offset}");
+            if isolation == Isolation::Committed && !record.control {
+                assert_eq!(is_dropped, log.is_aborted(offset), "the consumer drops {offset}");
+            }
             offsets.push(offset);
         }
     }
@@ -164,13 +193,7 @@ fn check_batches(log: &Log, asked: &Asked, partition: &Partition, batches: &[Byt
         let transaction = marker.transaction;
         let is_listed =
             partition.aborted.contains(&(transaction.first_offset, transaction.producer));
-        let has_records =
-            offsets.iter().any(|it| (transaction.first_offset..marker.offset).contains(it));
         let overlaps = marker.offset >= from && transaction.first_offset <= last;
-        assert!(
-            is_listed || !has_records || isolation != Isolation::Committed,
-            "an abort is missing"
-        );
         assert!(!is_listed || overlaps, "an abort is listed without a reason");
     }
     offsets

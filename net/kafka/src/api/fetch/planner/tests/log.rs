@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use fastrand::Rng;
 use ringwood_core::client::{Isolation, Message, Part, StoredMessage};
-use ringwood_core::log::block::batch::Batch;
+use ringwood_core::log::block::batch::{Batch, TRANSACTIONAL};
 use ringwood_core::log::transactions::{Marker, OpenTransaction, Ticket};
 
 use crate::cluster::found::{Found, Offsets};
@@ -15,6 +15,8 @@ use crate::wire::batch::{Limit, encode_one};
 
 /// What a block adds to the size of its records.
 const BLOCK_HEADER_SIZE: usize = 100;
+/// The producer of all stored batches and all transactions.
+const PRODUCER: u64 = 0;
 
 struct Block {
     offsets: Range<u64>,
@@ -33,6 +35,10 @@ pub(super) struct Log {
     pub(super) removed: BTreeSet<u64>,
     open: Option<OpenTransaction>,
     pub(super) aborted: Vec<Marker>,
+    /// The offsets of the records that transactions have written.
+    transactional: BTreeSet<u64>,
+    /// Each read ends after one block, as at the end of a segment. The cleaner may then run at once.
+    pub(super) has_racing_cleaner: bool,
     /// Its offsets after each change.
     pub(super) history: Vec<Offsets>,
 }
@@ -74,9 +80,15 @@ impl Log {
             }));
             if rng.bool() {
                 let mut bytes = Vec::new();
-                encode_one(0, messages.iter(), Limit::NONE, 0, &mut bytes);
+                let mut attributes = 0;
+                if self.open.is_some() {
+                    attributes = TRANSACTIONAL;
+                    self.transactional.extend(offset..self.values.len() as u64);
+                }
+                encode_one(0, messages.iter(), Limit::NONE, attributes, &mut bytes);
                 // The producer id tells a stored batch from one that the listener has formed.
-                bytes[43..57].fill(0);
+                bytes[43..51].copy_from_slice(&PRODUCER.to_be_bytes());
+                bytes[51..57].fill(0);
                 ringwood_core::log::block::batch::seal(0, &mut bytes);
                 parts.push(Part::Batch {
                     offset,
@@ -95,7 +107,8 @@ impl Log {
     pub(super) fn transact(&mut self, is_commit: bool) {
         let offset = self.values.len() as u64;
         let Some(transaction) = self.open.take() else {
-            self.open = Some(OpenTransaction { producer: offset, epoch: 0, first_offset: offset });
+            self.open =
+                Some(OpenTransaction { producer: PRODUCER, epoch: 0, first_offset: offset });
             return;
         };
         let marker = Marker {
@@ -138,6 +151,25 @@ impl Log {
                 self.removed.insert(offset);
             }
         }
+    }
+
+    /// Lets a racing cleaner remove the marker of an aborted transaction within which this page ends.
+    pub(super) fn race(&mut self, rng: &mut Rng, page: &Found) {
+        let end = self.offsets().stable_end.saturating_sub(1);
+        if self.has_racing_cleaner
+            && let Some(marker) = page.aborted.last()
+            && (page.end..end).contains(&marker.offset)
+            && rng.bool()
+        {
+            self.cleaned_end = self.cleaned_end.max(marker.offset + 1);
+            self.clean(rng);
+        }
+    }
+
+    /// Whether the record at this offset belongs to an aborted transaction.
+    pub(super) fn is_aborted(&self, offset: u64) -> bool {
+        let covers = |it: &Marker| (it.transaction.first_offset..it.offset).contains(&offset);
+        self.transactional.contains(&offset) && self.aborted.iter().any(covers)
     }
 
     /// The stored bytes from this offset to the readable end.
@@ -183,7 +215,8 @@ impl Log {
         for block in
             self.blocks.iter().filter(|it| it.offsets.end > first && it.offsets.start < end)
         {
-            if stored_size + block.size > size && (is_strict || stored_size > 0) {
+            let is_full = stored_size + block.size > size && (is_strict || stored_size > 0);
+            if is_full || self.has_racing_cleaner && stored_size > 0 {
                 break;
             }
             stored_size += block.size;

@@ -218,6 +218,9 @@ fn play(seed: u64) -> Counts {
     let pages_size = [0, 10_000, 24 << 20, 24 << 20][seed as usize % 4];
     let mut world = World::new(seed, LOG_COUNT, records_size, pages_size);
     world.pending_odds = [0, 0, 0, 0, 30][seed as usize % 5];
+    for log in &mut world.logs {
+        log.has_racing_cleaner = seed % 6 == 2;
+    }
     let record_size_max = [20, 200, 1_500][world.rng.usize(..3)];
     let habits = [
         Habit::Tails,
@@ -299,6 +302,7 @@ fn the_checks_catch_planted_bugs() {
         Bug::FetchOffsetsGoBack,
         Bug::FetchSkipsBatch,
         Bug::FetchOmitsEarlierAbort,
+        Bug::FetchPassesCleanedMarker,
     ] {
         inject(Some(bug));
         let is_caught = (0..60).any(|seed| catch_unwind(|| play(seed)).is_err());

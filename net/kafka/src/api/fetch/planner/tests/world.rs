@@ -291,7 +291,7 @@ impl World {
 
     fn read(&mut self, at: usize, read: &Read) -> Outcome {
         let Source { log, isolation, .. } = read.target.source;
-        let log = &self.logs[log.0 as usize];
+        let log = &mut self.logs[log.0 as usize];
         if self.pending_odds > 0 && self.rng.u32(..self.pending_odds) == 0 {
             self.consumers[at].asked.as_mut().unwrap().is_hindered = true;
             let offsets = Offsets { first: None, ..log.offsets() };
@@ -299,6 +299,9 @@ impl World {
         }
         let size = if read.size == 0 { 0 } else { read.size + HEADERS_SIZE };
         let found = log.read(read.from, size, read.is_strict, isolation);
+        if let Ok(page) = &found {
+            log.race(&mut self.rng, page);
+        }
         self.counts.reads += 1;
         self.counts.read_size += found.as_ref().map_or(0, |found| found.stored_size);
         found.map_or_else(Outcome::Failed, Outcome::Found)
