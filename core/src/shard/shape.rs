@@ -2,8 +2,8 @@
 
 use crate::limits::{
     ARENA_COUNT_MAX, ARENA_LOG_COUNT, ARENA_SIZE, BLOCK_SIZE_MAX, CARRY_DECIDED_PART,
-    CATCH_UP_SIZE, JOURNAL_WRITES_MAX, SECTOR_SIZE, SEGMENT_SIZE_MAX, SEGMENT_WRITE_SIZE,
-    SEGMENT_WRITE_SIZE_MIN,
+    CATCH_UP_SIZE, JOURNAL_WRITES_MAX, LARGE_BODY_SIZE_MAX, SECTOR_SIZE, SEGMENT_SIZE_MAX,
+    SEGMENT_WRITE_SIZE, SEGMENT_WRITE_SIZE_MIN,
 };
 use crate::limits::{EXTENDED_PRODUCER_SIZE_MAX, LOG_PRODUCER_COUNT_MAX};
 use crate::log::ring::Ring;
@@ -43,6 +43,8 @@ pub struct Shape {
     pub segment_read_size: usize,
     /// The size of a catch-up chunk.
     pub catch_up_size: usize,
+    /// The memory for the fragments of large appends that are still arriving.
+    pub held_size_max: u64,
     /// The limits of one group.
     pub bounds: Bounds,
     /// Journal writes in flight at a time, 1 to [`JOURNAL_WRITES_MAX`].
@@ -61,6 +63,7 @@ impl Shape {
         segment_size_max: SEGMENT_SIZE_MAX,
         segment_read_size: (BLOCK_SIZE_MAX + 2 * SECTOR_SIZE - 1) & !(SECTOR_SIZE - 1),
         catch_up_size: CATCH_UP_SIZE,
+        held_size_max: 2 * LARGE_BODY_SIZE_MAX as u64,
         bounds: Bounds::STANDARD,
         journal_writes_max: JOURNAL_WRITES_MAX,
         sends_early: true,
@@ -122,6 +125,7 @@ impl Shape {
         segment_size_max: 96 << 10,
         segment_read_size: 128 << 10,
         catch_up_size: 64 << 10,
+        held_size_max: 512 << 10,
         bounds: Bounds { tail_keep_count: 10, undecided_size_full: 256 << 10 },
         journal_writes_max: JOURNAL_WRITES_MAX,
         sends_early: true,

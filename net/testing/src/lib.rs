@@ -41,6 +41,6 @@ pub use process::{
     Served, await_death, clear_environment, command, exits, feed, json, next_line, pid_of,
     ringwood, spawn_piped, start, stderr, succeed,
 };
-pub use proxy::{proxy, proxy_replies};
+pub use proxy::{proxy, proxy_at, proxy_replies};
 pub use skip::skip;
 pub use wait::{HANG_TIMEOUT, eventually, wait_for, wait_for_ok};

@@ -12,7 +12,16 @@ pub fn proxy(
     target: impl Fn() -> String + Send + 'static,
     admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
 ) -> String {
-    serve(target, admit, |size| size)
+    serve(crate::unused_address(), target, admit, |size| size)
+}
+
+/// The same at a given address.
+pub fn proxy_at(
+    address: &str,
+    target: String,
+    admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
+) {
+    serve(address.into(), move || target.clone(), admit, |size| size);
 }
 
 /// The same for the pieces that the target sends.
@@ -20,15 +29,15 @@ pub fn proxy_replies(
     target: String,
     admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
 ) -> String {
-    serve(move || target.clone(), |size| size, admit)
+    serve(crate::unused_address(), move || target.clone(), |size| size, admit)
 }
 
 fn serve(
+    address: String,
     target: impl Fn() -> String + Send + 'static,
     admit: impl FnMut(usize) -> usize + Clone + Send + 'static,
     admit_reply: impl FnMut(usize) -> usize + Clone + Send + 'static,
 ) -> String {
-    let address = crate::unused_address();
     let listener = TcpListener::bind(&address).unwrap();
     thread::spawn(move || {
         for near in listener.incoming().flatten() {

@@ -1,9 +1,14 @@
 //! Retention and trimming free disk space.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringwood_testing::file_system::file_systems;
-use ringwood_testing::{Fleet, Served, eventually, tempdir};
+use ringwood_testing::http::scrape;
+use ringwood_testing::{
+    Fleet, HANG_TIMEOUT, Served, eventually, proxy_at, tempdir, unused_address,
+};
 
 fn segment_count(dir: &Path, group: u32) -> usize {
     std::fs::read_dir(dir.join(format!("log-{group}"))).map_or(0, Iterator::count)
@@ -108,4 +113,36 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
     fleet.run("append a --count 100 --size 64KiB");
     // If the journal file ends meanwhile, the segment may have a link to it.
     eventually("a segment is written", || segment_count(&dir, 1) > 0);
+}
+
+#[test]
+fn large_appends_that_break_off_push_out_no_record() {
+    let mut fleet = Fleet::init(1, "--logs first");
+    let (http, listening) = (unused_address(), unused_address());
+    let node = fleet.addresses["n1"].clone();
+    // Each connection to the node's address stalls after 6 MiB.
+    let stall_count = Arc::new(AtomicUsize::new(0));
+    let (stalls, mut passed_size) = (Arc::clone(&stall_count), 0);
+    proxy_at(&node, listening.clone(), move |size| {
+        passed_size += size;
+        if passed_size <= 6 << 20 {
+            return size;
+        }
+        stalls.fetch_add(1, Ordering::Relaxed);
+        std::thread::sleep(HANG_TIMEOUT);
+        0
+    });
+    fleet.serve("n1", &format!("--listen {listening} --http {http}"));
+    fleet.await_health();
+    let limits = "-c retention.bytes=10000000 -c segment.bytes=1048576";
+    fleet.run(&format!("topic create t {limits} -c max.message.bytes=9000000 --wait"));
+    fleet.feed("append t-0", "kept\n");
+
+    for attempt in 1..=4 {
+        let _writer = Served(fleet.command("append t-0 --count 1 --size 8MiB").spawn().unwrap());
+        eventually("the append stalls", || stall_count.load(Ordering::Relaxed) >= attempt);
+    }
+    fleet.feed("append t-0", "later\n");
+    assert_eq!(scrape(&http)["large_append_fragments_total"], 0.0);
+    assert_eq!(fleet.run("read t-0"), "kept\nlater\n");
 }

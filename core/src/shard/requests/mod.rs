@@ -83,6 +83,8 @@ pub(super) struct RequestsState {
     throttle: throttle::Throttle,
     /// The log of the latest append.
     last_appended: Option<Slot>,
+    /// The logs whose uploads may hold fragments.
+    upload_holders: Vec<Slot>,
     next_read: u64,
     admission: Admission,
     pub(super) archive_alarms: Vec<String>,

@@ -85,7 +85,7 @@ impl Requests<'_> {
     pub(super) fn advance_tier(&mut self, slot: Slot) {
         if self.requests.logs[slot].tier.is_none()
             || self.check_trim(slot).is_err()
-            || self.has_active_upload(slot)
+            || self.is_storing_upload(slot)
         {
             return;
         }

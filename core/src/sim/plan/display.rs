@@ -71,6 +71,7 @@ impl DisplayValue for Shape {
             bounds,
             // Constant in the simulator.
             journal_writes_max: _,
+            held_size_max: _,
             sends_early: _,
         } = self;
         format!(

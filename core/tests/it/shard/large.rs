@@ -44,7 +44,11 @@ struct Log {
 impl Log {
     /// It is on the first three of four nodes.
     fn new(seed: u64) -> Self {
-        let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
+        Self::with_shape(seed, Shape::SMALL)
+    }
+
+    fn with_shape(seed: u64, shape: Shape) -> Self {
+        let mut cluster = Cluster::seeded(4, shape, seed);
         cluster.publish(|topology| topology.level = Level::V3);
         let group = cluster.create(&[0, 1, 2]);
         cluster.alter(group, |log, _| log.record_size_max = Some(SIZE_MAX as u64));
@@ -219,8 +223,29 @@ fn the_fragments_of_a_trimmed_record_cannot_be_fetched() {
     }
 }
 
+fn fragment_count(cluster: &mut Cluster, node: usize) -> u64 {
+    cluster.nodes[node].observe().counters.fragments
+}
+
+/// Takes turns until the leader has stored this many fragments in all.
+fn upload_until(log: &mut Log, writer: &mut Remote, count: u64) {
+    let leader = log.cluster.leader(log.group);
+    log.cluster.until("the fragments", |cluster| {
+        writer.turn(cluster);
+        fragment_count(cluster, leader) >= count
+    });
+}
+
+/// Lets the writer send about this many fragments.
+fn send_fragments(log: &mut Log, writer: &mut Remote, count: usize) {
+    for _ in 0..count {
+        writer.turn(&mut log.cluster);
+        log.cluster.run(20);
+    }
+}
+
 #[test]
-fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly() {
+fn a_slow_upload_outlasts_retention_and_is_stored_once() {
     let mut log = Log::new(3);
     for id in 0..20 {
         assert_eq!(log.append(id, 100), Ok(id));
@@ -232,57 +257,97 @@ fn retention_waits_for_an_upload_and_a_silent_client_delays_others_only_briefly(
         assert_eq!(log.append(id, 100), Ok(id));
         log.cluster.run(500);
     }
-    // Records now expire every second, and the upload takes four.
+    // Records now expire every second, and the upload takes several.
     let (mut slow, start) = (Remote::new(1, LONG), log.start());
     let leader = log.cluster.leader(log.group);
-    for (id, turn_count) in [(36, 400), (37, 10)] {
-        slow.submit(log.cluster.now, log.group, id, records(id, SIZE_MAX), Options::default());
-        for turn in 0..turn_count {
-            slow.turn(&mut log.cluster);
-            log.cluster.run(if turn < 30 { 130 } else { 1 });
-            if slow.results.contains_key(&id) {
-                break;
-            }
-        }
-        if id == 36 {
-            assert_eq!(slow.results[&id], Ok(id));
-            assert_eq!(log.cluster.nodes[leader].observe().counters.fragments, 11);
-            assert!(log.start() >= start + 4);
-        }
+    slow.submit(log.cluster.now, log.group, 36, records(36, SIZE_MAX), Options::default());
+    while slow.results.is_empty() {
+        slow.turn(&mut log.cluster);
+        log.cluster.run(300);
     }
-    let before = log.cluster.now;
-    assert_eq!(log.append(38, 100), Ok(37));
-    let waited = log.cluster.now.since(before);
-    assert!((Nanos::from_millis(500)..Nanos::from_millis(1_200)).contains(&waited));
+    assert_eq!(slow.results[&36], Ok(36));
+    assert_eq!(fragment_count(&mut log.cluster, leader), 11);
+    assert!(log.start() >= start + 4);
 }
 
 #[test]
-fn a_size_limit_counts_the_fragments_that_a_move_has_made_the_client_send_again() {
-    for (moves, expected_start) in [(false, 0), (true, 1)] {
+fn a_silent_client_delays_others_only_once_its_fragments_are_stored_and_only_briefly() {
+    let mut log = Log::new(3);
+    let mut silent = Remote::new(1, LONG);
+    let delay_of_append = |log: &mut Log, id| {
+        let before = log.cluster.now;
+        assert_eq!(log.append(id, 100), Ok(id));
+        log.cluster.now.since(before)
+    };
+    silent.submit(log.cluster.now, log.group, 0, records(9, SIZE_MAX), Options::default());
+    send_fragments(&mut log, &mut silent, 8);
+    assert!(delay_of_append(&mut log, 0) < Nanos::from_millis(100));
+
+    upload_until(&mut log, &mut silent, 1);
+    let delay = delay_of_append(&mut log, 1);
+    assert!((Nanos::from_millis(500)..Nanos::from_millis(1_200)).contains(&delay));
+}
+
+#[test]
+fn uploads_that_break_off_store_nothing_and_push_out_no_record() {
+    let mut log = Log::new(5);
+    log.cluster.alter(log.group, |log, _| {
+        log.retention = Some(Retention { bytes: Some(5 * SIZE_MAX as u64 / 4), seconds: None });
+        log.granularity.bytes = Some(FRAGMENT_SIZE as u64);
+    });
+    let leader = log.cluster.leader(log.group);
+    for id in 0..10 {
+        assert_eq!(log.append(id, 100), Ok(id));
+        let mut writer = Remote::new(1 + id, LONG);
+        writer.submit(log.cluster.now, log.group, 0, records(99, SIZE_MAX), Options::default());
+        send_fragments(&mut log, &mut writer, 10);
+        log.cluster.run(1_100);
+    }
+    assert_eq!(fragment_count(&mut log.cluster, leader), 0);
+    assert_eq!(log.append(10, SIZE_MAX), Ok(10));
+    log.cluster.run(3_000);
+    assert_eq!(log.start(), 0);
+}
+
+#[test]
+fn a_move_makes_the_client_send_again_only_if_fragments_were_stored() {
+    for stored_count in [0, 3] {
         let mut log = Log::new(5);
-        log.cluster.alter(log.group, |log, _| {
-            log.retention = Some(Retention { bytes: Some(5 * SIZE_MAX as u64 / 4), seconds: None });
-            log.granularity.bytes = Some(FRAGMENT_SIZE as u64);
-        });
-        assert_eq!(log.append(0, 100), Ok(0));
         let (mut writer, leader) = (Remote::new(1, LONG), log.cluster.leader(log.group));
-        let fragment_count = |it: &mut Cluster| it.nodes[leader].observe().counters.fragments;
-        writer.submit(log.cluster.now, log.group, 1, records(1, SIZE_MAX), Options::default());
-        log.cluster.until("most fragments", |cluster| {
-            writer.turn(cluster);
-            fragment_count(cluster) >= 7
-        });
-        if moves {
-            log.move_to(&[leader, 3]);
-        }
+        writer.submit(log.cluster.now, log.group, 0, records(0, SIZE_MAX), Options::default());
+        send_fragments(&mut log, &mut writer, 8);
+        upload_until(&mut log, &mut writer, stored_count);
+        log.move_to(&[leader, 3]);
         log.cluster.until("the result", |cluster| {
             writer.turn(cluster);
             !writer.results.is_empty()
         });
-        log.cluster.run(3_000);
-        assert_eq!(fragment_count(&mut log.cluster), if moves { 7 + 11 } else { 11 });
-        assert_eq!(log.start(), expected_start);
-        assert_eq!(log.read(1), Ok([(1, (1, SIZE_MAX))].into()));
+        assert_eq!(fragment_count(&mut log.cluster, leader), stored_count + 11);
+        assert_eq!(log.read(0), Ok([(0, (0, SIZE_MAX))].into()));
+    }
+}
+
+#[test]
+fn an_upload_without_room_is_stored_on_arrival_until_a_holder_has_fallen_silent() {
+    let mut cluster = Cluster::seeded(1, Shape::SMALL, 6);
+    cluster.publish(|topology| topology.level = Level::V3);
+    let mut writers = Vec::new();
+    // Two bodies have room. The last upload starts when both their clients have been silent for long.
+    for (number, (pause_ms, is_held)) in
+        (1..).zip([(0, true), (0, true), (0, false), (10_000, true)])
+    {
+        let group = cluster.create(&[0]);
+        cluster.alter(group, |log, _| log.record_size_max = Some(SIZE_MAX as u64));
+        cluster.settle();
+        cluster.run(pause_ms);
+        let count_before = fragment_count(&mut cluster, 0);
+        let writer = writers.push_mut(Remote::new(number, Nanos::from_millis(60_000)));
+        writer.submit(cluster.now, group, 0, records(number, SIZE_MAX), Options::default());
+        for _ in 0..8 {
+            writer.turn(&mut cluster);
+            cluster.run(20);
+        }
+        assert_eq!(fragment_count(&mut cluster, 0) == count_before, is_held, "upload {number}");
     }
 }
 
@@ -291,7 +356,9 @@ fn under_faults_each_record_is_whole_or_absent_and_stored_once() {
     let (mut large_count, mut unknown_count) = (0, 0);
     for seed in crate::environment::seeds(3) {
         println!("seed {seed}");
-        let mut log = Log::new(seed);
+        // Only the smaller bodies are held.
+        let shape = Shape { held_size_max: SIZE_MAX as u64 / 2, ..Shape::SMALL };
+        let mut log = Log::with_shape(seed, shape);
         let group = log.group;
         // The first writer gives up early. The last numbers its own batches, as a Kafka listener does.
         let timeouts = [Nanos::from_millis(150), LONG, LONG];
