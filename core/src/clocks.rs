@@ -86,10 +86,19 @@ pub struct Agreement {
 }
 
 impl Agreement {
-    /// The time for certificates and tokens: `own`, unless most clocks show it to be wrong.
+    /// The time for certificates and timestamps: `own`, unless most clocks show it to be wrong.
     #[must_use]
     pub fn time(self, now: Nanos, own: u64) -> u64 {
         self.agreed.map_or(own, |offset| time_at(offset, now, own))
+    }
+
+    /// The time for tokens. If no two clocks have agreed, it is the later of `own` and the only peer's.
+    #[must_use]
+    pub fn latest_time(self, now: Nanos, own: u64) -> u64 {
+        match (self.agreed, self.disputed) {
+            (None, Some(offset)) => own.max(time_at(offset, now, own)),
+            _ => self.time(now, own),
+        }
     }
 
     /// Data expires only if it is old by this time and by `own`. `None` if no peer has been heard.

@@ -42,7 +42,7 @@ pub(crate) fn agreement() -> Agreement {
     Agreement { agreed: NonZeroU64::new(AGREED.load(Ordering::Relaxed)), disputed }
 }
 
-/// Milliseconds since 1970 for certificates, tokens and stored dates: the time of a node's peers, if they show
+/// Milliseconds since 1970 for certificates and stored dates: the time of a node's peers, if they show
 /// its own to be wrong.
 #[doc(hidden)]
 #[must_use]
@@ -55,6 +55,13 @@ pub fn agreed_millis() -> u64 {
 #[must_use]
 pub fn agreed_date() -> UnixSeconds {
     UnixSeconds(agreed_millis() / 1000)
+}
+
+/// Milliseconds since 1970 for tokens; see [`Agreement::latest_time`].
+#[doc(hidden)]
+#[must_use]
+pub fn latest_millis() -> u64 {
+    agreement().latest_time(now(), date_millis())
 }
 
 pub(crate) fn date_millis() -> u64 {

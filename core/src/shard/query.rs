@@ -106,7 +106,9 @@ impl<'a> Query<'a> {
                     .time()
                     .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members))
                     .map(|dates| dates.including(cx.peers_time()))
-                    .filter(|dates| dates.is_confirmed || cx.is_clock_checked);
+                    .filter(|dates| {
+                        dates.is_confirmed || cx.is_clock_checked && !cx.lacks_peers_time()
+                    });
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),

@@ -106,7 +106,11 @@ impl Control {
         let age = ages.into_values().filter_map(|it| it.ok()?.1).min();
         if age.is_none() {
             // Another node may have only its own clock.
-            let dates = self.shared.clocks.dates(&voters).filter(|_| voters.contains(&self.me()));
+            let dates = self
+                .shared
+                .clocks
+                .unconfirmed_dates(&voters)
+                .filter(|_| voters.contains(&self.me()));
             let starting = || CallError::Unavailable("the cluster is starting".into());
             let time = dates.ok_or_else(starting)?.latest.div_ceil(1000);
             let action = Action::Grace(GraceChange::Begin { after, time });

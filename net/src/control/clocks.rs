@@ -23,6 +23,8 @@ const ASK_INTERVAL: Duration = Duration::from_secs(3);
 struct State {
     peers: Clocks,
     agreement: Agreement,
+    /// The cluster has no other node.
+    is_only_node: bool,
 }
 
 /// The peers' clocks, as all shards of a node have read them.
@@ -39,7 +41,7 @@ impl NodeClocks {
     }
 
     pub(super) fn merge(&self, clocks: Clocks) {
-        let State { peers, agreement } = &mut *lock(&self.state);
+        let State { peers, agreement, .. } = &mut *lock(&self.state);
         peers.merge(clocks);
         let renewed = peers.renew(clock::now(), clock::date_millis(), *agreement);
         if std::mem::replace(agreement, renewed) != renewed {
@@ -47,20 +49,29 @@ impl NodeClocks {
         }
     }
 
-    fn forget(&self) {
-        if std::mem::take(&mut *lock(&self.state)).agreement != Agreement::default() {
+    fn set_only_node(&self, is_only_node: bool) {
+        let state = &mut *lock(&self.state);
+        // No peer will renew the agreement of a cluster's last node.
+        if is_only_node && std::mem::take(state).agreement != Agreement::default() {
             clock::set_agreement(Agreement::default());
         }
+        state.is_only_node = is_only_node;
     }
 
     fn has_agreement(&self) -> bool {
         lock(&self.state).agreement.agreed.is_some()
     }
 
-    /// `None` while too few of the voters have reported.
+    /// The dates by which data may expire. `None` while too few of the voters have reported, or no other node has.
     #[must_use]
     pub fn dates(&self, voters: &[NodeId]) -> Option<Dates> {
-        let State { peers, agreement } = &*lock(&self.state);
+        let dates = self.unconfirmed_dates(voters)?;
+        (dates.is_confirmed || lock(&self.state).is_only_node).then_some(dates)
+    }
+
+    /// The same, but a sole voter that has heard no peer gets its own time.
+    pub(super) fn unconfirmed_dates(&self, voters: &[NodeId]) -> Option<Dates> {
+        let State { peers, agreement, .. } = &*lock(&self.state);
         let (now, own) = (clock::now(), clock::date_millis());
         Some(peers.dates(now, self.me, own, voters)?.including(agreement.peers_time(now, own)))
     }
@@ -70,10 +81,7 @@ impl Control {
     /// A node without replicas gets no reports of clocks, but checks certificates and dates catalog entries.
     pub(super) async fn ask_for_time(&self) {
         loop {
-            // No peer will renew the agreement of a cluster's last node.
-            if self.published().nodes.len() == 1 {
-                self.shared.clocks.forget();
-            }
+            self.shared.clocks.set_only_node(self.published().nodes.len() == 1);
             let sources = clocks::sources(&self.published(), self.me());
             tokio::join!(self.read_clocks(sources), sleep(ASK_INTERVAL));
         }

@@ -23,7 +23,7 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
 }
 
 /// A library that sets a process's clock back by as many days as the file `days-behind` has bytes.
-fn build_clock(fleet: &Fleet) -> PathBuf {
+pub(crate) fn build_clock(fleet: &Fleet) -> PathBuf {
     let library = fleet.dir("clocks.so");
     let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
     succeed(Command::new("cc").args(flags).arg(&library), include_str!("clocks.c"));
@@ -31,7 +31,7 @@ fn build_clock(fleet: &Fleet) -> PathBuf {
 }
 
 /// Starts a node with that clock.
-fn start_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
+pub(crate) fn start_with_own_clock(fleet: &mut Fleet, name: &str, args: &str) {
     let library = build_clock(fleet);
     skip_journal_fill(&fleet.dir(name));
     let mut serve = fleet.command(&format!("serve {name} --spin never --no-balance {args}"));
@@ -282,6 +282,30 @@ fn a_node_that_starts_alone_with_a_clock_ahead_expires_nothing() {
     start_with_own_clock(&mut fleet, "n1", "");
     start_with_own_clock(&mut fleet, "n2", "");
     fleet.await_alarm("60 days ahead");
+    assert_first_record_stays(&fleet, &logs);
+}
+
+#[test]
+fn the_first_of_two_nodes_expires_nothing_by_its_own_clock_while_the_other_is_down() {
+    let (mut fleet, logs) = fleet_with_archived_records(2, 1);
+    fleet.run(&format!("topic create t {SMALL_SEGMENTS}"));
+    fleet.change("log create brief --replicas 1 --retain-for 1s");
+    for log in logs.iter().map(String::as_str).chain(["t-0", "brief"]) {
+        if fleet.leader_of(log) == "n2" {
+            fleet.change(&format!("log move {log} --from n2 --to n1"));
+        }
+    }
+    fill_segments(&fleet, "t-0");
+    fleet.kill("n2");
+    fleet.kill("n1");
+    fleet.serve("n1", "--no-balance");
+    // Running time still counts.
+    await_expiry(&fleet);
+    await_expiry(&fleet);
+    assert_eq!(fleet.run("read t-0").lines().count(), LARGE_RECORD_COUNT);
+    assert_eq!(fleet.run(&format!("read {}", logs[0])), "1\n");
+
+    serve_with_own_clock(&mut fleet, "n2", "");
     assert_first_record_stays(&fleet, &logs);
 }
 

@@ -111,7 +111,17 @@ impl Context {
 
     /// The date of a new segment, or 0 for none.
     pub(crate) fn segment_date(&self) -> UnixSeconds {
-        if self.is_clock_checked { self.date.max(self.agreed_date) } else { UnixSeconds(0) }
+        let is_unheard = self.lacks_peers_time() && self.clocks.0.is_empty();
+        if self.is_clock_checked && !is_unheard {
+            self.date.max(self.agreed_date)
+        } else {
+            UnixSeconds(0)
+        }
+    }
+
+    /// The cluster has other nodes, and none has told this one the time since its start.
+    pub(crate) fn lacks_peers_time(&self) -> bool {
+        self.topology.nodes.len() > 1 && self.peers_time().is_none()
     }
 
     /// See [`Agreement::peers_time`].

@@ -198,6 +198,42 @@ fn credentials_go_by_the_last_time_on_which_clocks_agreed_and_expiry_also_by_a_s
 }
 
 #[test]
+fn tokens_go_by_the_later_of_two_clocks_until_some_have_agreed() {
+    let [before, now] = [50_000, 3_600_000].map(Nanos::from_millis);
+    let none = Agreement::default();
+    let right = renew(none, before, 0, &[0]);
+    // The last agreement, the errors of the node's clock and of its only peer's, and the error of the result.
+    for (last, own, peer, expected) in
+        [(none, -1, 0, 0), (none, 0, -1, 0), (none, 0, 1, 1), (right, 0, 1, 0), (right, -1, 0, 0)]
+    {
+        let agreement = renew(last, now, own * MONTH, &[peer * MONTH]);
+        let time = agreement.latest_time(now, shown(now, own * MONTH));
+        assert_eq!(error_of(time, now), expected, "{last:?} {own} {peer}");
+    }
+}
+
+#[test]
+fn a_sole_replica_counts_only_running_time_until_another_node_has_told_the_time() {
+    for (node_count, trusts_clock) in [(1, true), (2, false)] {
+        let mut cluster = Cluster::new(node_count);
+        cluster.nodes[0].clock_error = Some(0);
+        cluster.create(&[0]);
+        let limits = Retention { bytes: None, seconds: Some(20) };
+        cluster.alter(GROUP, |log, _| log.retention = Some(limits));
+        cluster.settle();
+        let agreement = renew(Agreement::default(), cluster.now, 0, &[0]);
+        cluster.nodes[0].tell(Event::Agreement(agreement));
+        cluster.fill(GROUP, 0..70);
+        assert_eq!(start_after(&mut cluster, 8), 0);
+
+        cluster.restart(0);
+        cluster.nodes[0].clock_error = Some(MONTH);
+        assert_eq!(start_after(&mut cluster, 5) > 0, trusts_clock, "{node_count} nodes");
+        assert_eq!(start_after(&mut cluster, 20), 70, "{node_count} nodes");
+    }
+}
+
+#[test]
 fn an_agreement_ignores_a_jump_of_the_wall_clock_and_follows_a_small_step() {
     let [before, now] = [50_000, 3_600_000].map(Nanos::from_millis);
     let agreement = renew(Agreement::default(), before, 0, &[0, 0]);

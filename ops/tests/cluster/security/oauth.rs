@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::acls::quota;
 use super::logins::{begin_login, end_login, is_served, shake_hands};
 use super::{await_log, issue_node, log_of, secure_fleet, serve};
-use crate::clocks::serve_with_own_clock;
+use crate::clocks::{build_clock, serve_with_own_clock, start_with_own_clock};
 use crate::kafka::clients::{built, source};
 use crate::kafka::python::has_clients;
 
@@ -239,6 +239,43 @@ fn a_node_whose_clock_is_behind_checks_tokens_by_the_time_of_its_peers() {
     assert!(refusal.contains("expired"), "{refusal}");
     let reply = log_in(json!({"nbf": now()}));
     assert!((1..=610_000).contains(&reply.session_lifetime_ms), "{reply:?}");
+}
+
+#[test]
+fn a_node_that_starts_behind_its_only_peer_refuses_a_token_that_has_expired_by_the_later_clock() {
+    if !has_openssl() {
+        return;
+    }
+    let (mut fleet, broker) = (Fleet::init(2, "--logs app-0"), unused_address());
+    // The certificates are valid by both clocks.
+    fs::write(fleet.dir("days-behind"), [0]).unwrap();
+    let clock = build_clock(&fleet);
+    let issue = |name| format!("cert issue --node {name} --host {}", fleet.addresses[name]);
+    for args in ["cert init".into(), issue("n1"), issue("n2")] {
+        succeed(fleet.command(&args).env("LD_PRELOAD", &clock), "");
+    }
+    let provider = Provider::start(fleet.dir("certs"));
+    fs::write(fleet.dir("keys"), provider.keys("old").to_string()).unwrap();
+    let flags = format!(
+        "--tls-cert certs/n2.crt --kafka {broker} --kafka-oauth-issuer {} --kafka-oauth-audience kafka \
+         --kafka-oauth-keys-file keys",
+        provider.issuer()
+    );
+    fleet.tls = Some("admin".into());
+    serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
+    start_with_own_clock(&mut fleet, "n2", &flags);
+    eventually("the nodes have compared their clocks", || {
+        let status = feed(&mut fleet.command("status"), b"");
+        String::from_utf8_lossy(&status.stdout).contains("24 hours behind")
+    });
+    eventually("a grant is stored", || fleet.succeeds("user grant oauth:app append --topics app"));
+    let setup = Setup { fleet, provider, broker, http: String::new() };
+    let log_in = |changes| setup.log_in(&mut setup.connect(), "old", &changes).unwrap();
+    eventually("a token that has expired by the peer's clock is refused", || {
+        let refusal = log_in(json!({"exp": now() - 3_600})).error_message.unwrap_or_default();
+        refusal.contains("expired")
+    });
+    assert_eq!(log_in(json!({"nbf": now()})).error_code, 0);
 }
 
 #[test]
