@@ -142,6 +142,7 @@ impl Cleaner {
         if kept.needs_salvage(logs, offsets.stored.start) {
             let run = Run { logs, host, sizes: self.sizes, kept: &kept };
             kept.manifest = run.salvage(offsets.stored.start).await?;
+            kept.end = kept.end.max(kept.manifest.chunks_end());
             kept.commit(logs).await?;
         }
         let is_new_era = std::mem::replace(&mut kept.manifest.era, era) < era;

@@ -132,7 +132,7 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
     }
 
     /// Replaces a manifest that a recovery has lost, with the chunks that reach furthest. The main log
-    /// starts at `end`.
+    /// starts at `end`. It may append chunks.
     pub(super) async fn salvage(&self, end: u64) -> Result<Manifest, Error<L::Cause>> {
         let mut old = self.kept.manifest.clone();
         if let Some(attempt) = self.kept.attempt.filter(|it| it.base < self.kept.end) {
@@ -142,12 +142,36 @@ impl<L: Logs, H: Host> Run<'_, L, H> {
             }
         }
         match self.logs.read_kept(old.base, 1).await {
+            Ok(_) if self.has_replaced_records().await? => {
+                return self.copy_kept(end).await;
+            }
             Ok(_) => old.end = end,
             // The trim was meant for the chunks too.
             Err(Error::Overtaken) => old.raise_start(end),
             Err(error) => return Err(error),
         }
         Ok(old)
+    }
+
+    /// Whether the chunks go on past the manifest's end, with records that an earlier recovery has replaced.
+    async fn has_replaced_records(&self) -> Result<bool, Error<L::Cause>> {
+        let old = &self.kept.manifest;
+        let Some(last) = old.chunk_count.checked_sub(1) else {
+            return Ok(false);
+        };
+        let chunks = old.read_chunks(self.logs, last, 1).await?;
+        Ok(chunks[0].records.offsets().end > old.end)
+    }
+
+    /// Copies the records below the manifest's end, for a manifest that reaches up to `end`.
+    async fn copy_kept(&self, end: u64) -> Result<Manifest, Error<L::Cause>> {
+        let old_end = self.kept.manifest.end;
+        let mut goal = Goal { replacing_end: old_end, end: old_end, ..Goal::default() };
+        let index = self.index(&mut goal, 0).await?;
+        let attempt = Attempt { goal, base: self.kept.end, witness: Witness::default() };
+        let mut output = self.adopt(attempt).await?;
+        self.write(&index, &mut output).await?;
+        Ok(self.manifest_of(output, end))
     }
 
     fn manifest_of(&self, output: Output, end: u64) -> Manifest {

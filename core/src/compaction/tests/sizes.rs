@@ -264,6 +264,32 @@ fn a_recovery_that_keeps_a_trim_without_its_manifest_loses_only_the_lost_chunks(
 }
 
 #[test]
+fn a_second_recovery_does_not_show_the_records_that_the_first_has_discarded() {
+    for surviving_count in 1..8 {
+        let (world, policy) = (World::new(0), eager(|_| {}));
+        (0..10).for_each(|key| world.put(&key.to_string(), Some("first history")));
+        settle(&world, &mut cleaner(0), &policy);
+
+        world.history.borrow_mut().truncate(surviving_count as usize);
+        world.first.set(surviving_count);
+        world.stable_end.set(surviving_count);
+        world.era.set(1);
+        settle(&world, &mut cleaner(1), &policy);
+        let kept_before_run = world.kept.borrow().clone();
+        let kept_first = world.kept_first.get();
+        (surviving_count..12).for_each(|key| world.put(&format!("new {key}"), Some("")));
+        settle(&world, &mut cleaner(1), &policy);
+
+        // The second recovery keeps the run's trim, and loses its output.
+        world.kept.replace(kept_before_run);
+        world.kept_first.set(kept_first);
+        world.era.set(2);
+        settle(&world, &mut cleaner(2), &policy);
+        assert_eq!(world.offsets_read(), Vec::from_iter((0..surviving_count).chain([11])));
+    }
+}
+
+#[test]
 fn a_run_holds_at_most_two_copies_of_a_large_record() {
     const SIZE: usize = 16 << 20;
     for distinct_size in [SIZE, 1000] {
