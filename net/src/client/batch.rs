@@ -111,6 +111,13 @@ impl Batch {
         self.options.conditions.is_transactional = true;
         self
     }
+
+    /// A sequenced batch gets no time, because its retry must have the same bytes.
+    pub(super) fn stamp(&mut self, time: i64) {
+        if self.options.conditions.operation != Operation::Sequenced {
+            super::log::stamp(&mut self.messages, time);
+        }
+    }
 }
 
 /// Lower level: a batch that is durable on a quorum.

@@ -26,6 +26,28 @@ async fn offsets(
 }
 
 #[tokio::test]
+async fn records_get_the_present_time_unless_a_retry_must_repeat_their_bytes() {
+    let (cluster, _dir) = start();
+    let log = cluster.connect().await.unwrap().log("a");
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    let began = now();
+    log.append("plain").await.unwrap();
+    log.append_batch(Batch::new(["batched"])).await.unwrap();
+    let sequenced = Batch::new(["sequenced"]).sequenced(7, 0, 0);
+    assert_eq!(log.append_batch(sequenced.clone()).await, Ok(2));
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    assert_eq!(log.append_batch(sequenced).await, Ok(2));
+    assert_eq!(log.append(vec![0; 1 << 20]).await, Ok(3));
+
+    let records = log.read(..).await.unwrap().collect().await.unwrap();
+    let is_present = |record: &Record| record.timestamp.map(|it| (began..=now()).contains(&it));
+    assert_eq!(
+        Vec::from_iter(records.iter().map(is_present)),
+        [Some(true), Some(true), None, None]
+    );
+}
+
+#[tokio::test]
 async fn records_keep_their_fields_and_order_and_are_read_by_range() {
     let (cluster, _dir) = start();
     let log = cluster.connect().await.unwrap().log("a");
@@ -34,6 +56,7 @@ async fn records_keep_their_fields_and_order_and_are_read_by_range() {
     let mut written = vec![full.with_timestamp(-5), Record::tombstone("k"), "".into()];
     // More than one fetch returns.
     written.extend((3..600).map(|it| Record::new(vec![it as u8; 20_000])));
+    written.iter_mut().for_each(|it| _ = it.timestamp.get_or_insert(1));
     let mut appends = Vec::new();
     for (offset, record) in (0..).zip(&mut written) {
         appends.push(log.enqueue(record.clone()).await);

@@ -32,6 +32,7 @@ use ringwood_core::topology::main_name;
 
 pub use self::read::{Reader, Tail};
 pub use self::record::Record;
+pub(super) use self::record::stamp;
 use super::NotCommittedReason::{NotLeader, UnknownLog};
 use super::admin::{Check, LogOptions};
 use super::queue::LogQueue;
@@ -39,6 +40,7 @@ use super::{
     AppendError, Batch, CatalogError, Client, FetchError, Message, Pending, PendingBatch, ReadMode,
     Start,
 };
+use crate::clock;
 use crate::threading::lock;
 
 /// A handle to the log of one name, cheap to clone. See the [module](self) for an example.
@@ -108,6 +110,8 @@ impl Log {
     /// Appends a [`Record`] or a plain value, and returns its offset once a majority of the replicas has
     /// it on disk. If the future is dropped, the record may still be stored.
     ///
+    /// A record without a timestamp gets the present time.
+    ///
     /// # Errors
     /// The record is not stored, unless [`AppendError::may_be_stored`]. Retries until the append timeout,
     /// without storing the record twice.
@@ -135,6 +139,7 @@ impl Log {
     /// ```
     pub async fn enqueue(&self, record: impl Into<Record>) -> PendingAppend {
         let mut messages = [Message::from(record.into())];
+        stamp(&mut messages, clock::date_millis().cast_signed());
         let first = match self.find_queue().await {
             Ok(queue) => self.client.enqueue_in(Some(queue), &mut messages).await,
             Err(error) => Pending::refused(error),
@@ -145,6 +150,8 @@ impl Log {
     /// Appends all records of a [`Batch`] or none, and returns the offset of the first. If the future is
     /// dropped, they may still be stored.
     ///
+    /// Records without a timestamp get the present time, unless the batch is [sequenced](Batch::sequenced).
+    ///
     /// # Errors
     /// As for [`append`](Self::append), and [`AppendError::EndMismatch`] for a [condition](Batch::if_end).
     pub async fn append_batch(&self, batch: Batch) -> Result<u64, AppendError> {
@@ -152,7 +159,8 @@ impl Log {
     }
 
     /// Like [`enqueue`](Self::enqueue), for a batch.
-    pub async fn enqueue_batch(&self, batch: Batch) -> PendingAppend {
+    pub async fn enqueue_batch(&self, mut batch: Batch) -> PendingAppend {
+        batch.stamp(clock::date_millis().cast_signed());
         PendingAppend(match self.find_queue().await.map_err(Pending::refused) {
             Ok(queue) => self.client.enqueue_batch_in(Some(queue), batch).await,
             Err(first) => PendingBatch { first, count: 1 },
