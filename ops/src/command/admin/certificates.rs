@@ -88,7 +88,8 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             list(rows, &connect::open(global).await?, global).await
         }
         Subcommand::Revoke { certificate, dir, flags } => {
-            revoke(&certificate, dir.as_deref(), flags, global).await
+            let client = connect::open(global).await?;
+            revoke(&client, &certificate, dir.as_deref(), flags, global).await
         }
     }
 }
@@ -128,7 +129,8 @@ async fn list(
     print(global, &document, &output::table_text(&mut table))
 }
 
-async fn revoke(
+pub(super) async fn revoke(
+    client: &Client,
     named: &Path,
     dir: Option<&Path>,
     flags: Flags,
@@ -141,7 +143,6 @@ async fn revoke(
                 .fix("give a certificate's file, or its id of 32 digits from 'ringwood cert list'")
         })?,
     };
-    let client = connect::open(global).await?;
     if client.tls().is_some_and(|it| it.expiries().own.id == Some(id)) {
         return Err(Failure::new(Exit::Refused, "this command itself uses that certificate")
             .fix("run it with another administrator's certificate, or a new one from 'ringwood cert issue --force'"));
@@ -159,5 +160,5 @@ async fn revoke(
     }
     plan.warnings.push("this cannot be undone".into());
     let done = async { Ok(()) };
-    flags.commit(&client, change, plan, Ask::Always, global, done).await
+    flags.commit(client, change, plan, Ask::Always, global, done).await
 }

@@ -1,9 +1,11 @@
 //! `member`: lists, adds, removes and replaces nodes.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use ringwood_core::id::NodeId;
 use ringwood_kafka::broker_number;
+use ringwood_net::client::Client;
 use ringwood_net::client::admin::{Change, MemberState, MemberView, Overview};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_address, parse_name};
@@ -13,7 +15,7 @@ use ringwood_ops::cli::units::show_size;
 use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
-use super::{Ask, Flags, history, op, overview_with_sizes, print};
+use super::{Ask, Flags, certificates, history, op, overview_with_sizes, print};
 
 /// In a larger cluster, the table omits the nodes that are active and alive.
 const ROW_COUNT_MAX: usize = 50;
@@ -63,6 +65,8 @@ enum Subcommand {
         #[arg(value_parser = parse_name)]
         new: String,
         #[command(flatten)]
+        certificate: OldCertificate,
+        #[command(flatten)]
         flags: Flags,
     },
     /// Copy the replicas of nodes that are down to the others; the nodes stay members
@@ -90,6 +94,42 @@ enum Subcommand {
     History,
 }
 
+/// A node's rights go with its name, so a replacement under the same name does not end those of the old certificate.
+#[derive(Debug, clap::Args)]
+#[group(multiple = false)]
+struct OldCertificate {
+    /// First revoke the old node's certificate; with TLS, the same name needs this or --reuse-certificate
+    #[arg(long, value_name = "FILE|ID")]
+    revoke: Option<PathBuf>,
+    /// The old node's certificate stays valid, because the new node uses it
+    #[arg(long)]
+    reuse_certificate: bool,
+}
+
+async fn replace(
+    client: &Client,
+    old: String,
+    new: String,
+    certificate: OldCertificate,
+    flags: Flags,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let keeps_rights = old == new && client.tls().is_some();
+    let change = Change::ReplaceMember { old: old.clone(), new };
+    if let Some(named) = certificate.revoke {
+        // A revocation cannot be undone, so the replacement must be possible.
+        client.plan(&change).await.map_err(connect::catalog_failure)?;
+        certificates::revoke(client, &named, None, flags, global).await?;
+    } else if keeps_rights && !certificate.reuse_certificate {
+        let cause = format!("the certificate of the old {old} would keep all rights");
+        return Err(Failure::new(Exit::Refused, cause).fix(
+            "give the new node its own, and add --revoke with the old id from 'ringwood cert list'; \
+             if the old key is safe and the new node uses it, add --reuse-certificate",
+        ));
+    }
+    flags.run(client, change, Ask::Always, global).await
+}
+
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let client = connect::open(global).await?;
@@ -108,7 +148,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         Subcommand::History => return op::print_list(global, &history(&client).await?),
         Subcommand::Add { names, flags } => (Change::AddMembers(names), flags),
         Subcommand::Remove { names, flags } => (Change::RemoveMembers(names), flags),
-        Subcommand::Replace { old, new, flags } => (Change::ReplaceMember { old, new }, flags),
+        Subcommand::Replace { old, new, certificate, flags } => {
+            return replace(&client, old, new, certificate, flags, global).await;
+        }
         Subcommand::Rebuild { names, flags } => (Change::RebuildMembers(names), flags),
         Subcommand::Balance(flags) => (Change::BalanceReplicas, flags),
         Subcommand::SetAddress { name, address, flags } => {

@@ -275,7 +275,7 @@ impl Flags {
         global: &Global,
         completion: impl Future<Output = Result<(), Failure>>,
     ) -> Result<Exit, Failure> {
-        let mut plan = client.plan(&change).await.map_err(|error| match error {
+        let plan = client.plan(&change).await.map_err(|error| match error {
             CatalogError::Refused(it) if it.check == Check::NotUpgraded && change == Change::Upgrade => {
                 Failure::new(Exit::Refused, it.reason).fix("run the new release on every node first")
             }
@@ -286,12 +286,6 @@ impl Flags {
             }
             error => catalog_failure(error),
         })?;
-        if let Change::ReplaceMember { old, new } = &change
-            && old == new
-            && client.tls().is_some()
-        {
-            plan.warnings.push(format!("the certificate of the old {old} keeps all rights; give the new node its own, then {}", certificates::HOW_TO_REVOKE));
-        }
         self.commit(client, change, plan, ask, global, completion).await
     }
 

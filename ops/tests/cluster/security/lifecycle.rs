@@ -102,7 +102,7 @@ fn a_removed_node_loses_its_rights_on_every_port() {
     // A replacement under the same name needs only the node's certificate.
     fleet.destroy("n2");
     join(&mut fleet, "n2", "n2");
-    assert!(super::change_once_reachable(&fleet, "member replace n2 n2").contains("cert revoke"));
+    super::change_once_reachable(&fleet, "member replace n2 n2 --reuse-certificate");
 
     let n1 = Identity::read(&fleet.dir("n1")).unwrap();
     let hello = Hello { cluster: n1.cluster.0.to_le_bytes(), ..hello() };

@@ -62,6 +62,27 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
 }
 
 #[test]
+fn a_replacement_under_the_same_name_ends_the_rights_of_the_old_certificate() {
+    let mut fleet = secure_fleet(3, "--logs a", "");
+    copy(&fleet, "n3", "old");
+    let replace = "member replace n3 n3 --revoke certs/old.crt";
+    fleet.destroy("n3");
+    fleet.fails(5, &format!("{replace} --yes"), "no new node has joined");
+    fleet.run("log list --tls-cert certs/old.crt");
+
+    let join = fleet.join_args("n3", "n3", &fleet.addresses["n3"]);
+    eventually("the new node registers", || {
+        fleet.succeeds(&format!("{join} --tls-cert certs/n3.crt"))
+    });
+    issue_node(&fleet, "n3");
+    serve(&mut fleet, "n3", "--tls-cert certs/n3.crt");
+    fleet.fails(5, "member replace n3 n3 --yes", "would keep all rights");
+    super::change_once_reachable(&fleet, replace);
+    fleet.fails(8, "log list --tls-cert certs/old.crt", "was revoked");
+    fleet.await_health();
+}
+
+#[test]
 fn removing_a_ca_ends_the_connections_of_its_certificates_and_no_others() {
     let (http, kafka) = (unused_address(), unused_address());
     let mut fleet = secure_fleet(2, "--logs a,t-0", "");
