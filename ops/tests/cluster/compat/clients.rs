@@ -172,6 +172,12 @@ fn the_0_1_6_client_and_nodes_work_with_new_ones() {
     work_both_ways("0.1.6", &verbs.concat());
 }
 
+#[test]
+fn the_0_1_7_client_and_nodes_work_with_new_ones() {
+    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
+    work_both_ways("0.1.7", &verbs.concat());
+}
+
 fn work_both_ways(version: &str, verbs: &[Verb]) {
     let Some(old) = &release(version) else { return };
     let by_old = use_cluster(old, current(), "--shards 2", verbs);

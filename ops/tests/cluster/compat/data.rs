@@ -181,6 +181,11 @@ async fn shared_files_of_0_1_6_open_whole() {
     open_files("0.1.6", &[SHARED]).await;
 }
 
+#[tokio::test]
+async fn shared_files_of_0_1_7_open_whole() {
+    open_files("0.1.7", &[SHARED]).await;
+}
+
 /// The folder and the suffix of a kind of file.
 type Files = (&'static str, &'static str);
 

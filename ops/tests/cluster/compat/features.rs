@@ -36,6 +36,11 @@ fn compacted_logs_open_transactions_and_backups_pass_between_0_1_6_and_this_rele
     pass_both_ways("0.1.6");
 }
 
+#[test]
+fn compacted_logs_open_transactions_and_backups_pass_between_0_1_7_and_this_release() {
+    pass_both_ways("0.1.7");
+}
+
 fn pass_both_ways(version: &str) {
     let Some(old) = &release(version) else { return };
     let (mut fleet, broker) = (Fleet::init_with(old, 1, "--logs t-0 --shards 1"), unused_address());

@@ -121,6 +121,11 @@ fn what_0_1_6_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
     update_roll_back_upgrade_and_restore("0.1.6");
 }
 
+#[test]
+fn what_0_1_7_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
+    update_roll_back_upgrade_and_restore("0.1.7");
+}
+
 fn update_roll_back_upgrade_and_restore(version: &str) {
     let Some(old) = &release(version) else { return };
     let fleet = Fleet::init_with(old, 1, "--logs t-0 --shards 1");

@@ -209,6 +209,11 @@ fn a_0_1_6_cluster_rolls_back_and_upgrades_under_load() {
     roll_back_and_upgrade("0.1.6", Level::V5);
 }
 
+#[test]
+fn a_0_1_7_cluster_rolls_back_and_upgrades_under_load() {
+    roll_back_and_upgrade("0.1.7", Level::V6);
+}
+
 fn roll_back_and_upgrade(version: &str, level: Level) {
     let Some(old) = &release(version) else { return };
     let home = tempdir();

@@ -34,7 +34,7 @@ use self::reference::Reference;
 use crate::compat::NEWEST;
 
 /// The releases from which a seed can upgrade. The gate's seed draws the first.
-const UPGRADED_RELEASES: [&str; 5] = [NEWEST, "0.1.2", "0.1.4", "0.1.3", "0.1.5"];
+const UPGRADED_RELEASES: [&str; 6] = [NEWEST, "0.1.2", "0.1.4", "0.1.3", "0.1.5", "0.1.6"];
 /// How long the operator acts at random in one seed.
 const DURATION: Duration = Duration::from_secs(20);
 /// How long a client waits for one reply.
