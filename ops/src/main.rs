@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::{logging, output, panics, runtime, streams};
 use ringwood_ops::{backup, remote, web};
+use rustix::fs::Mode;
 
 use crate::command::line::{self, Cli, Verb};
 use crate::command::{
@@ -34,6 +35,10 @@ fn main() -> ExitCode {
         Verb::Serve(args) if !args.settings.check => args.logging.install(),
         Verb::Dev(args) => args.logging.install(),
         _ => {}
+    }
+    // Backups and archives hold records and verifiers, and the library that writes them takes no mode.
+    if matches!(cli.verb, Verb::Serve(_) | Verb::Dev(_) | Verb::Backup(_)) {
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
     // The program that `elect` starts would inherit the limit, and may rely on `select`.
     if !matches!(cli.verb, Verb::Elect(_)) {

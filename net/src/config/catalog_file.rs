@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ringwood_core::catalog::Catalog;
@@ -52,6 +52,9 @@ pub(crate) fn lost_node_files(dir: &Path) -> io::Result<Vec<&'static str>> {
     Ok(lost.into_iter().flatten().collect())
 }
 
+/// The catalog has the verifiers of passwords.
+const MODE: u32 = 0o600;
+
 /// Makes both copies durable.
 pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
     let olds = CATALOG_FILES.map(|name| (name, fs::read(dir.join(name)).unwrap_or_default()));
@@ -64,7 +67,10 @@ pub(crate) fn write(dir: &Path, catalog: &Catalog) -> Result<(), ConfigError> {
     for (_, name, is_equal) in copies {
         let path = dir.join(name);
         let overwrite = || {
-            let file = File::options().write(true).create(true).truncate(false).open(&path)?;
+            let mut options = File::options();
+            let file = options.write(true).create(true).truncate(false).mode(MODE).open(&path)?;
+            // Earlier releases created it readable by all. Not every file system has modes.
+            let _ = file.set_permissions(fs::Permissions::from_mode(MODE));
             keep_owner(dir, &file);
             if !is_equal {
                 file.write_all_at(&bytes, 0)?;

@@ -1,5 +1,6 @@
 //! What `backup create` notices about the location and the cluster.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use ringwood_core::frame::sum::crc32c;
@@ -61,7 +62,7 @@ fn another_cluster_with_the_same_names_is_refused_and_lost_records_are_reported(
     fleet.serve("n1", "");
     fleet.feed("append a", "a\n");
     fleet.feed("append b", "a\nb\n");
-    fleet.run("log trim b --before 1");
+    fleet.run("log trim b --before 1 --yes");
     fleet.run(&create);
 
     let other = Fleet::start(1, "--logs a");
@@ -93,7 +94,7 @@ fn trimmed_records_a_wrong_clock_and_a_mistyped_location_are_noticed() {
         fleet.feed(&format!("append {log} --key k"), "x\nx\nx\nx\n");
     }
     for trim in ["a --before 5", "b --before 2", "new --before 1"] {
-        fleet.run(&format!("log trim {trim}"));
+        fleet.run(&format!("log trim {trim} --yes"));
     }
     fleet.await_records("compacted", "x\n");
     assert_eq!(
@@ -152,4 +153,23 @@ fn compaction_waits_while_a_backup_holds_its_lease() {
     assert_eq!(read(), "1\n2\n3\n");
     fleet.run("lease release kafka/backup --holder h");
     fleet.await_records("c", "3\n");
+}
+
+#[test]
+fn backups_archives_and_the_catalog_are_private_in_existing_folders() {
+    let fleet = Fleet::start(1, "--logs a");
+    for folder in ["backups", "archive"] {
+        std::fs::create_dir(fleet.dir(folder)).unwrap();
+    }
+    // Earlier releases created it like this.
+    let readable = std::fs::Permissions::from_mode(0o644);
+    std::fs::set_permissions(fleet.dir("n1/catalog"), readable).unwrap();
+    fleet.change(&format!("cluster set --archive {}", fleet.dir("archive").display()));
+    fleet.change("log alter a --tier --local-retain-for 0s");
+    fleet.feed("append a", "secret\n");
+    fleet.await_eviction("a");
+    fleet.run("backup create ./backups");
+
+    let mut find = command("find", "backups/ archive/ n1/catalog -perm /077 ! -path */");
+    assert_eq!(succeed(find.current_dir(fleet.dir("")), ""), "");
 }
