@@ -1,6 +1,6 @@
 //! Record input (lines of a stream, or generated) and output.
 //!
-//! Lines are slices of the read buffer and may contain any bytes. The final newline is optional.
+//! Input is text in UTF-8, or in UTF-16 with a byte order mark, unless it is raw. The final newline is optional.
 
 mod json;
 mod printer;
@@ -8,9 +8,10 @@ mod printer;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use ringwood_core::limits::LARGE_RECORD_SIZE_MAX;
 use ringwood_net::client::Message;
-use ringwood_net::text::{self, Wide};
+use ringwood_net::text::binary_format;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub use printer::Printer;
@@ -20,14 +21,21 @@ use crate::cli::output;
 /// What a line of input holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    // The record itself.
+    // The record itself, as text.
     Lines,
+    // The record itself, with every byte but the newline.
+    #[value(skip)]
+    Raw,
     // The record as `read -o json` prints it.
     Json,
 }
 
 /// Size of one read from the stream.
 const CHUNK_SIZE: usize = 256 << 10;
+/// Stands for input that could not be decoded. No UTF-8 has this byte, so only its own record is refused.
+const MALFORMED: u8 = 0xff;
+/// Files that were joined have a byte order mark at the start of each.
+const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Why reading records from a stream failed.
 #[derive(Debug)]
@@ -38,6 +46,10 @@ pub enum LineError {
     AboveLimit(u64, u64),
     /// The line with this one-based number is not a JSON record, and the cause.
     Invalid(u64, String),
+    /// The line with this one-based number is not a line of text: the cause, and what to do.
+    NotText(u64, &'static str, &'static str),
+    /// The stream is a file of this format.
+    Binary(&'static str),
     /// The stream ended within the records that were to be skipped.
     TooShort,
     /// The stream could not be read.
@@ -57,17 +69,11 @@ pub struct Lines<R> {
     /// Records still to be skipped.
     skip: u64,
     objects: Box<json::Objects>,
-    encoding: Encoding,
-    /// JSON input that is not converted to UTF-8 yet.
+    /// `None` for raw input.
+    decoder: Option<Box<Decoder>>,
+    /// The chunk that is being decoded.
     undecoded: BytesMut,
-}
-
-/// The encoding of the input. Only JSON is converted.
-#[derive(Clone, Copy, Debug)]
-enum Encoding {
-    Undetected,
-    Unchanged,
-    Wide(Wide),
+    is_at_start: bool,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
@@ -82,11 +88,9 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             format,
             skip,
             objects: Box::default(),
-            encoding: match format {
-                Format::Lines => Encoding::Unchanged,
-                Format::Json => Encoding::Undetected,
-            },
+            decoder: (format != Format::Raw).then(|| Box::new(UTF_8.new_decoder())),
             undecoded: BytesMut::new(),
+            is_at_start: true,
         }
     }
 
@@ -94,7 +98,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
     pub(crate) fn take_ready(&mut self) -> Result<Option<Message>, LineError> {
         while self.skip > 0 {
             let is_skipped = match self.format {
-                Format::Lines => self.take_line()?.is_some(),
+                Format::Lines | Format::Raw => self.take_line()?.is_some(),
                 Format::Json => self.objects.skip(&mut self.buffer, self.ended)?,
             };
             match is_skipped {
@@ -109,8 +113,8 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         let Some(line) = self.take_line()? else {
             return Ok(None);
         };
-        if self.line_count == 1 {
-            remarks(&line).into_iter().for_each(output::message);
+        if self.format == Format::Lines {
+            check_text(&line, self.line_count)?;
         }
         Ok(Some(Message::new(line)))
     }
@@ -119,7 +123,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
     fn take_line(&mut self) -> Result<Option<Bytes>, LineError> {
         assert!(self.searched <= self.buffer.len(), "the search position is beyond the buffer");
         let newline = memchr::memchr(b'\n', &self.buffer[self.searched..]);
-        let line = match newline {
+        let mut line = match newline {
             Some(at) => {
                 let line = self.buffer.split_to(self.searched + at).freeze();
                 self.buffer.advance(1);
@@ -129,7 +133,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             None => {
                 self.searched = self.buffer.len();
                 // Fail before reading the whole line, which may never end.
-                if self.searched > LARGE_RECORD_SIZE_MAX {
+                if self.searched > MARK.len() + LARGE_RECORD_SIZE_MAX + b"\r".len() {
                     return Err(LineError::TooLong(self.line_count + 1));
                 }
                 return Ok(None);
@@ -137,6 +141,10 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         };
         self.searched = 0;
         self.line_count += 1;
+        if self.format == Format::Lines {
+            let text = line.strip_prefix(MARK).unwrap_or(&line);
+            line = line.slice_ref(text.strip_suffix(b"\r").unwrap_or(text));
+        }
         if line.len() > LARGE_RECORD_SIZE_MAX {
             return Err(LineError::TooLong(self.line_count));
         }
@@ -146,7 +154,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
     /// The line on which the last record ended.
     pub fn line(&self) -> u64 {
         match self.format {
-            Format::Lines => self.line_count,
+            Format::Lines | Format::Raw => self.line_count,
             Format::Json => self.objects.line(),
         }
     }
@@ -161,78 +169,63 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         if self.ended {
             return Ok(());
         }
-        let target = match self.encoding {
-            Encoding::Unchanged => &mut self.buffer,
-            _ => &mut self.undecoded,
-        };
+        let target = if self.decoder.is_some() { &mut self.undecoded } else { &mut self.buffer };
         target.reserve(CHUNK_SIZE);
         let size = self.stream.read_buf(target).await;
         self.ended = size.map_err(LineError::Read)? == 0;
-        self.convert();
-        Ok(())
-    }
-
-    /// Moves the whole characters in `undecoded` to the buffer.
-    fn convert(&mut self) {
-        /// The longest character or byte order mark.
-        const CHAR_SIZE_MAX: usize = 4;
-        if let Encoding::Undetected = self.encoding
-            && (self.ended || self.undecoded.len() >= CHAR_SIZE_MAX)
+        let Some(decoder) = &mut self.decoder else {
+            return Ok(());
+        };
+        if std::mem::take(&mut self.is_at_start)
+            && let Some(format) = binary_format(&self.undecoded)
         {
-            self.encoding =
-                Wide::detect(&self.undecoded).map_or(Encoding::Unchanged, Encoding::Wide);
+            return Err(LineError::Binary(format));
         }
-        match self.encoding {
-            Encoding::Undetected => {}
-            Encoding::Unchanged => self.buffer.unsplit(self.undecoded.split()),
-            Encoding::Wide(wide) => {
-                let (text, size) = wide.decode(&self.undecoded);
-                self.buffer.extend_from_slice(text.as_bytes());
-                self.undecoded.advance(size);
-                let left = self.undecoded.len();
-                if left >= CHAR_SIZE_MAX || left > 0 && self.ended {
-                    // No UTF-8 has this byte, so the parser fails when it gets here.
-                    self.buffer.extend_from_slice(b"\xff\"");
-                    self.ended = true;
-                }
+        let mut text = [0; 16 << 10];
+        loop {
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(&self.undecoded, &mut text, self.ended);
+            self.undecoded.advance(read);
+            self.buffer.extend_from_slice(&text[..written]);
+            match result {
+                DecoderResult::InputEmpty => return Ok(()),
+                DecoderResult::OutputFull => {}
+                DecoderResult::Malformed(..) => self.buffer.extend_from_slice(&[MALFORMED]),
             }
         }
     }
 }
 
-/// Describes what the first line suggests will be stored by mistake.
-fn remarks(line: &[u8]) -> Vec<String> {
-    let warning = |what: &str, fix: &str| format!("warning: {what}; {fix}");
-    if let Some(format) = text::binary_format(line) {
-        let what = format!("the input is {format}, and is split at each newline byte");
-        return vec![warning(&what, "unpack it, or save it as plain text")];
+/// Refuses a decoded line that is not text, and a first line that shows that the lines are not the records.
+fn check_text(line: &[u8], number: u64) -> Result<(), LineError> {
+    let refuse = |cause, fix| Err(LineError::NotText(number, cause, fix));
+    match memchr::memchr2(MALFORMED, 0, line).map(|at| line[at]) {
+        Some(MALFORMED) => {
+            return refuse("is not valid UTF-8 or UTF-16", "save the input as UTF-8");
+        }
+        Some(_) => {
+            let cause =
+                "has a zero byte, as in binary data, UTF-32, or UTF-16 without a byte order mark";
+            return refuse(cause, "save the input as UTF-8");
+        }
+        None => {}
     }
-    if let Some(name) = Wide::detect(line).map(Wide::name) {
-        let what = format!("the input looks like {name}, and is split at each newline byte");
-        return vec![warning(&what, &format!("convert it with 'iconv -f {name} -t UTF-8'"))];
+    if number > 1 {
+        return Ok(());
     }
-    let mut remarks = Vec::new();
-    let rest = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
-    if rest.len() < line.len() {
-        let what = "the first record keeps the input's byte order mark";
-        remarks.push(warning(what, "remove it with 'tail -c +4'"));
+    if line.contains(&b'\r') {
+        return refuse(
+            "has a carriage return without a line feed",
+            "end the lines with LF or CRLF",
+        );
     }
-    if rest.ends_with(b"\r") || rest.contains(&b'\r') && str::from_utf8(rest).is_ok() {
-        let what = "records end only at LF, and keep the input's carriage returns";
-        let fix = match rest.iter().filter(|byte| **byte == b'\r').count() {
-            1 if rest.ends_with(b"\r") => "convert CRLF with 'tr -d \"\\r\"'",
-            _ => "convert CR with 'tr \"\\r\" \"\\n\"'",
-        };
-        remarks.push(warning(what, fix));
+    if matches!(line.trim_ascii(), b"{" | b"[") {
+        return refuse("starts JSON that spans lines", "join them with 'jq -c'");
     }
-    if json::is_encoded(rest) {
-        remarks
-            .push("note: storing each line as it is; --input json decodes 'read -o json'".into());
-    } else if matches!(rest.trim_ascii(), b"{" | b"[") {
-        let what = "the input looks like JSON that spans lines, and each line becomes a record";
-        remarks.push(warning(what, "join them with 'jq -c'"));
+    if json::is_encoded(line) {
+        output::message("note: storing each line as it is; --input json decodes 'read -o json'");
     }
-    remarks
+    Ok(())
 }
 
 /// Generated records: the sequence number, a space, then printable padding.
@@ -305,7 +298,7 @@ mod tests {
     }
 
     fn lines(bytes: &[u8], size: usize) -> Result<Vec<Bytes>, LineError> {
-        records(bytes, size, Format::Lines, 0)
+        records(bytes, size, Format::Raw, 0)
     }
 
     fn records(
@@ -331,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_the_bytes_between_newlines_however_they_arrive() {
+    fn raw_lines_are_the_bytes_between_newlines_however_they_arrive() {
         let text = b"one\n\n\xff\x00\r\nlast";
         let expected: [&[u8]; 4] = [b"one", b"", b"\xff\x00\r", b"last"];
         for size in 1..=text.len() {
@@ -339,6 +332,47 @@ mod tests {
         }
         assert!(lines(b"", 1).expect("readable").is_empty());
         assert_eq!(lines(b"\n", 1).expect("readable"), [Bytes::new()]);
+    }
+
+    #[test]
+    fn text_gives_the_same_records_however_it_was_saved() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1_000 {
+            let pieces = ["", "k:", " ", "é", "\u{a0a}", "🌲"];
+            let lines: Vec<String> = (0..random.usize(1..5))
+                .map(|_| (0..3).filter_map(|_| random.choice(pieces)).collect())
+                .collect();
+            let end = ["\n", "\r\n"][random.usize(..2)];
+            let joint = [end.to_owned(), format!("{end}\u{feff}")];
+            let text = lines.join(&joint[random.usize(..2)]) + end;
+            let marked = format!("\u{feff}{text}");
+            let bytes: Vec<u8> = match random.usize(..4) {
+                0 => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                1 => marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                2 => marked.into(),
+                _ => text.into(),
+            };
+            let found = records(&bytes, random.usize(1..20), Format::Lines, 0);
+            assert_eq!(found.expect("it is text"), lines, "{bytes:x?}");
+        }
+    }
+
+    #[test]
+    fn what_is_not_lines_of_text_is_refused_with_its_cause() {
+        let read = |bytes, skip| records(bytes, 100, Format::Lines, skip);
+        for (bytes, cause) in [
+            (&b"\x1f\x8b\x08\0"[..], "gzip"),
+            (b"a\ncaf\xe9\n", "(2, \"is not valid UTF-8"),
+            (b"\xff\xfea\0b", "is not valid"),
+            (b"a\0\n\0", "zero byte"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"a\rb\r", "carriage return"),
+            (b"{\r\n}\r\n", "JSON"),
+        ] {
+            let error = format!("{:?}", read(bytes, 0).expect_err(cause));
+            assert!(error.contains(cause), "{error}");
+        }
+        assert_eq!(read(b"caf\xe9\n{\n1%\r2%", 1).expect("the rest is text"), ["{", "1%\r2%"]);
     }
 
     #[test]
@@ -361,8 +395,8 @@ mod tests {
                 _ => objects.join("\n\n  ").replace('🌲', "\\ud83c\\udf32"),
             };
             let bytes: Vec<u8> = match random.usize(..3) {
-                0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                1 => text.chars().flat_map(|it| u32::from(it).to_be_bytes()).collect(),
+                0 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                1 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
                 _ => text.clone().into(),
             };
             let (size, skip) = (random.usize(1..50), random.usize(..=values.len()));

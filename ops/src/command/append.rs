@@ -10,7 +10,7 @@ use ringwood_ops::cli::flags::{Global, parse_log_name};
 use ringwood_ops::cli::output::{self, Output};
 use ringwood_ops::cli::refusal;
 use ringwood_ops::cli::signals::Stop;
-use ringwood_ops::cli::units::{parse_count, parse_size, show_size};
+use ringwood_ops::cli::units::{parse_bytes, parse_count, show_size};
 use ringwood_ops::records::{Format, Generated, Lines};
 use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::append::options::Options;
@@ -21,7 +21,8 @@ use super::unasked::{Unasked, has_input, print_steps, require};
 
 /// Append each line of stdin as a record
 ///
-/// Lines may contain any bytes. A record is acknowledged once a majority of nodes has it on disk.
+/// The input is text: UTF-8, or UTF-16 with a byte order mark, with LF or CRLF. For other bytes, add
+/// --raw. A record is acknowledged once a majority of nodes has it on disk.
 /// Appends are pipelined, and automatic retries never create duplicates. Prints the first and last
 /// offset when done.
 ///
@@ -52,7 +53,7 @@ pub(crate) struct Args {
     count: Option<u64>,
 
     /// Size of each generated record, which starts with its sequence number
-    #[arg(long, value_name = "SIZE", requires = "count", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", requires = "count", value_parser = parse_bytes)]
     #[arg(default_value = "256")]
     size: u64,
 
@@ -60,6 +61,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FORMAT", default_value = "lines")]
     #[arg(ignore_case = true, conflicts_with = "count")]
     input: Format,
+
+    /// Keep every byte of a line except its LF, and do not decode it as text
+    #[arg(long, conflicts_with_all = ["input", "count"])]
+    raw: bool,
 
     /// Skip the first N input records, to resume an earlier run
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse_count::<u64>)]
@@ -85,7 +90,8 @@ impl Args {
             if std::io::stdin().is_terminal() {
                 output::message("type one record per line; press Ctrl-D to finish");
             }
-            let lines = Lines::new(tokio::io::stdin(), self.input, self.skip);
+            let format = if self.raw { Format::Raw } else { self.input };
+            let lines = Lines::new(tokio::io::stdin(), format, self.skip);
             return Ok(Source::Lines(lines));
         };
         if self.skip > count {

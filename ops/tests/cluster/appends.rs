@@ -18,11 +18,11 @@ fn conditions_and_attributes_hold_across_a_restart() {
     assert!(fleet.feed(sequenced, "x\ny\n").contains("first 0, last 1"));
     assert_eq!(fleet.run("log fence a 35"), "a is fenced with token 35\n");
     fleet.run("append a --fence 35 --count 5000 --size 1000");
-    fleet.run("log trim a --before 5002");
+    fleet.run("log trim a --before 5002 --yes");
     fleet.feed("append timed", "plain\n");
     for time in [5_000, 9_100, 2_000, 9_500] {
         fleet.feed(
-            &format!("append timed --timestamp {time} --key k --header h=1 --header h=2"),
+            &format!("append timed --timestamp @{time}ms --key k --header h=1 --header h=2"),
             &format!("{time}\n"),
         );
     }
@@ -54,15 +54,15 @@ fn conditions_and_attributes_hold_across_a_restart() {
     fleet.feed("append a --fence 35 --if-end 5002", "p\nq\n");
     assert_eq!(fleet.run("read a"), "p\nq\n");
 
-    fleet.feed("append timed --timestamp 1", "early\n");
+    fleet.feed("append timed --timestamp @1ms", "early\n");
     fleet.feed("append timed --timestamp now", "recent\n");
     for (since, first) in [
         ("0", "5000\n"),
-        ("5001", "9100\n"),
-        ("9101", "9500\n"),
-        ("9501", "recent\n"),
+        ("@5001ms", "9100\n"),
+        ("@9101ms", "9500\n"),
+        ("@9501ms", "recent\n"),
         ("1h", "recent\n"),
-        ("2999-01-01", ""),
+        ("2999-01-01T00:00Z", ""),
     ] {
         assert_eq!(fleet.run(&format!("read timed --count 1 --since {since}")), first, "{since}");
     }

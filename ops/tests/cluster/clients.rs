@@ -77,7 +77,7 @@ fn json_copies_every_byte_and_a_bad_line_ends_the_prefix() {
     exits(&mut as_text, expected, 0, "--input json");
 
     // The largest record, with the longest escapes.
-    dev.feed("append log-0", &"\0".repeat(1 << 20));
+    dev.feed("append log-0 --raw", &"\0".repeat(1 << 20));
     let exported = dev.run("read log-0 -o json");
     dev.feed("append log-1 --input json", &exported);
     assert!(dev.run("read log-1 -o json") == exported);
@@ -98,12 +98,12 @@ fn read_waits_for_a_slow_pipe_and_starts_at_the_oldest_record_kept() {
     assert_eq!(read.stdout.lines().count(), 40_000);
 
     dev.feed("append log-1", "0\n1\n2\n3\n4\n");
-    let typo = stderr(&dev.fails(5, "log trim log-1 --before 6", "past the end of log-1, 5"));
+    let typo = stderr(&dev.fails(5, "log trim log-1 --before 6 --yes", "past the end of log-1, 5"));
     assert!(typo.contains("nothing was trimmed") && !typo.contains("--before"));
-    let trimmed = json(&dev.output("log trim log-1 --before 2 -o json"));
+    let trimmed = json(&dev.output("log trim log-1 --before 2 -o json --yes"));
     assert_eq!(trimmed["first_offset"], "2");
     // A trim to a lower offset changes nothing.
-    assert_eq!(dev.run("log trim log-1 --before 1"), "log-1 begins at 2\n");
+    assert_eq!(dev.run("log trim log-1 --before 1 --yes"), "log-1 begins at 2\n");
     dev.await_offsets(1, "2", "5");
     // Other logs are unchanged.
     dev.await_offsets(0, "0", "40000");
@@ -111,7 +111,7 @@ fn read_waits_for_a_slow_pipe_and_starts_at_the_oldest_record_kept() {
     assert_eq!(dev.run("read log-1"), "2\n3\n4\n");
     assert_eq!(dev.run("read log-1 --count 2"), "2\n3\n");
     dev.fails(5, "read log-1 --from 1", "--from 2");
-    dev.run("log trim log-1 --before 5");
+    dev.run("log trim log-1 --before 5 --yes");
     assert_eq!(dev.run("read log-1"), "");
 }
 

@@ -111,8 +111,8 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
     assert!(read(&fleet, "") == all);
     assert_eq!(offsets(&fleet, "--from 2 --count 2"), [3, 4]);
     assert_eq!(offsets(&fleet, "--from 6"), [7]);
-    assert_eq!(offsets(&fleet, "--since 1500 --count 1"), [3]);
-    assert_eq!(offsets(&fleet, "--since 5500"), [7]);
+    assert_eq!(offsets(&fleet, "--since @1500ms --count 1"), [3]);
+    assert_eq!(offsets(&fleet, "--since @5500ms"), [7]);
 
     client.refresh().await.unwrap();
     let fetch = |from| client.fetch("c", from, 1, Duration::ZERO, ReadMode::Committed);
@@ -142,8 +142,8 @@ async fn every_reader_sees_one_log_with_the_original_offsets() {
 
     // Kept records outlast the setting, and can be trimmed.
     fleet.run("log alter c --compact=off --yes");
-    fleet.fails(5, "log trim c --before 9", "past the end");
-    assert_eq!(fleet.run("log trim c --before 4"), "c begins at 4\n");
+    fleet.fails(5, "log trim c --before 9 --yes", "past the end");
+    assert_eq!(fleet.run("log trim c --before 4 --yes"), "c begins at 4\n");
     assert_eq!(offsets(&fleet, ""), [4, 5, 7]);
     assert_eq!(fetch(3).await, Err(FetchError::Trimmed { first_offset: 4 }));
     assert_eq!(fleet.json("log describe c")["first_offset"], "4");

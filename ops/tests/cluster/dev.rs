@@ -33,7 +33,7 @@ fn records_come_back_byte_for_byte_after_everything_was_killed() {
 
     let dev = Dev::start(dir.path(), &["--processes"]);
     assert_eq!(dev.nodes.len(), 3);
-    let appended = feed(&mut dev.command("append log-3 -o json"), &lines);
+    let appended = feed(&mut dev.command("append log-3 --raw -o json"), &lines);
     assert!(appended.status.success(), "{appended:?}");
     let summary = json(&appended);
     assert_eq!(summary["schema"], "ringwood.append/v1");

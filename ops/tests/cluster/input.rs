@@ -24,34 +24,52 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn times_and_records_are_understood_or_get_a_warning() {
-    let fleet = Fleet::start(1, "--logs times,text,json");
+fn an_ambiguous_time_or_size_is_refused_with_its_exact_spelling() {
+    let fleet = Fleet::start(1, "--logs times");
     fleet.feed("append times --timestamp 2025-01-31T11:00Z", "old\n");
     fleet.feed("append times --timestamp @1738324800", "new\n");
-    for (since, records, spelling) in [
-        ("2025-01-31T13:00+0100", "new\n", ""),
-        ("1738324800", "old\nnew\n", "@1738324800 for seconds"),
-        ("20990101", "old\nnew\n", "2099-01-01T00:00:00Z"),
-        ("2025-01-31T12:00", "new\n", "no time zone"),
-        ("1M", "", "1month"),
-        ("0 --timeout 1M", "old\nnew\n", "1month"),
+    assert_eq!(fleet.run("read times --since 2025-01-31T13:00+0100"), "new\n");
+    assert_eq!(fleet.run("read times --since 15m"), "");
+    for (args, spelling) in [
+        ("read times --since 1738324800", "@1738324800 for seconds"),
+        ("read times --since 20990101", "2099-01-01T00:00:00Z"),
+        ("read times --since 2025-01-31T12:00", "no time zone"),
+        ("read times --timeout 1M", "1month"),
+        ("log alter times --retain-for 1y6m --yes", "6month"),
+        ("log alter times --retain-for 6m --yes", "6min"),
+        ("log alter times --retain-size 10 --yes", "10GB"),
+        ("topic create t -c retention.ms=6m", "6month"),
+        ("topic trim t --before-time 6m --yes", "6month"),
     ] {
-        let (stdout, stderr) = run(&fleet, &format!("read times --since {since}"), b"");
-        assert_eq!(stdout, records, "{since}");
-        assert_eq!(stderr.is_empty(), spelling.is_empty(), "{since}: {stderr}");
-        assert!(stderr.contains(spelling), "{since}: {stderr}");
+        fleet.fails(2, args, spelling);
     }
+    fleet.run("topic create t -c retention.ms=60000 -c retention.bytes=1000000");
+}
 
-    let (_, warnings) = run(&fleet, "append text", "\u{feff}a\r\nb".as_bytes());
-    assert!(warnings.contains("byte order mark") && warnings.contains("CRLF"));
-    assert_eq!(fleet.run("read text"), "\u{feff}a\r\nb\n");
-    assert!(run(&fleet, "append text", &utf16("a\n")).1.contains("UTF-16"));
+#[test]
+fn a_text_file_from_windows_gives_the_same_records_as_a_clean_one() {
+    let fleet = Fleet::start(1, "--logs text,raw,json");
+    let marked = "\u{feff}é:1\r\né:\r\n";
+    fleet.run("topic create t -p 7");
+    for input in ["é:1\né:\n".as_bytes(), marked.as_bytes(), &utf16("é:1\né:\n")] {
+        run(&fleet, "append text", input);
+        run(&fleet, "topic produce t -K : -Z", input);
+    }
+    assert_eq!(fleet.run("read text"), "é:1\né:\n".repeat(3));
+    let consumed = fleet.run("topic consume t -e -f %p,%k,%S;");
+    let partition = &consumed[..1];
+    assert_eq!(consumed, format!("{partition},é,1;{partition},é,-1;").repeat(3));
+
+    for args in ["append raw", "topic produce t"] {
+        let output = feed(&mut fleet.command(args), b"\x1f\x8b\x08\0\n");
+        assert!(output.status.code() == Some(5) && stderr(&output).contains("gzip"), "{output:?}");
+        run(&fleet, &format!("{args} --raw"), b"\x1f\x8b\x08\0\r\n");
+    }
+    assert_eq!(fleet.output("read raw --raw").stdout, b"\x1f\x8b\x08\0\r");
 
     let array = format!("{:#}", json!([{"text": "é"}, {"text": "b"}]));
     run(&fleet, "append json --input json", &utf16(&array));
     assert_eq!(fleet.run("read json"), "é\nb\n");
-    let seconds = br#"{"text":"c","timestamp_ms":1738324800}"#;
-    assert!(run(&fleet, "append json --input json", seconds).1.contains("like seconds"));
 }
 
 #[test]
@@ -97,7 +115,7 @@ fn trim_and_fence_say_what_they_do_and_a_dry_run_changes_nothing() {
          dry run: nothing was changed\n"
     );
     fleet.fails(5, "log trim a --before 2k --dry-run", "past the end");
-    let (_, deleted) = run(&fleet, "log trim a --before 10", b"");
+    let (_, deleted) = run(&fleet, "log trim a --before 10 --yes", b"");
     assert_eq!(deleted, "deleted 10 records of a, at offsets 0 to 9\n");
     let plan = fleet.json("log trim a --before 5 --dry-run");
     assert!(plan["first_offset"] == "10" && plan["dry_run"] == true);

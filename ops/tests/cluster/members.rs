@@ -15,7 +15,7 @@ fn a_move_obeys_the_rate_limit_until_it_is_lifted() {
     fleet.run("append big --count 1024 --size 64KiB");
     fleet.join("n2", "");
     fleet.fails(2, "cluster set --move-rate-limit 8Mb/s", "8Mbit for bits");
-    fleet.fails(5, "cluster set --move-rate-limit 50", "50B/s is below the minimum");
+    fleet.fails(5, "cluster set --move-rate-limit 50B/s", "50B/s is below the minimum");
     fleet.change("cluster set --move-rate-limit 64kib/s");
     assert!(fleet.run("cluster show").contains("move-rate-limit: 64KiB/s"));
     fleet.kill("n1");
@@ -38,7 +38,7 @@ fn a_move_obeys_the_rate_limit_until_it_is_lifted() {
 fn three_nodes_become_three_others_under_load() {
     let mut fleet = Fleet::start(3, "--logs a,b,big");
     fleet.run("append big --count 4000 --size 1000");
-    fleet.run("log trim big --before 1000");
+    fleet.run("log trim big --before 1000 --yes");
     let big = fleet.run("read big --from 1000");
     let load = fleet.load(&["a", "b"]);
     for (old, new) in [("n1", "n4"), ("n2", "n5"), ("n3", "n6")] {

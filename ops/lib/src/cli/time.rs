@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::units::{minute_or_month, multiply, read_duration, warn_once};
+use super::output;
+use super::units::{check_minutes, multiply, parse_age, read_duration};
 
 /// The first millisecond of the year 10000, which RFC 3339 cannot write.
 const END: i64 = 253_402_300_800_000;
@@ -18,14 +19,10 @@ fn millis(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// Parses an RFC 3339 time, a date, an age such as `15m`, `@SECONDS` or milliseconds. Warns if the
-/// text may have been meant otherwise.
+/// Parses an RFC 3339 time, a date, an age such as `15m`, `@SECONDS` or milliseconds. Text with
+/// two likely meanings is refused, and the error spells them out.
 pub fn parse_time(text: &str) -> Result<i64, String> {
-    let (time, doubt) = read(text, now())?;
-    if let Some(doubt) = doubt {
-        warn_once(doubt);
-    }
-    Ok(time)
+    read(text, now())
 }
 
 /// A time before which records are deleted.
@@ -38,8 +35,13 @@ pub struct Cutoff {
 
 impl Cutoff {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (time, now) = (parse_time(text)?, now());
-        let is_age = read(text, now)?.0 != read(text, now + 1)?.0;
+        let now = now();
+        let time = read(text, now)?;
+        let age = without_ago(text);
+        if read_duration(age).is_ok() {
+            parse_age(age)?;
+        }
+        let is_age = time != read(text, now + 1)?;
         let now = is_age.then_some(now);
         Ok(Self { time, now })
     }
@@ -50,46 +52,44 @@ impl Cutoff {
         let Some(lead) = lead.filter(|it| *it > SKEW_MAX_MS as i64) else {
             return self.time;
         };
-        warn_once(format!(
-            "a clock is wrong, so the age counts from the earliest clock, and ends at {}",
+        output::message(format!(
+            "warning: a clock is wrong, so the age counts from the earliest clock, and ends at {}",
             show(self.time - lead)
         ));
         self.time - lead
     }
 }
 
-/// Returns the time and, if the text is ambiguous, how it was read and how to write it.
-fn read(text: &str, now: i64) -> Result<(i64, Option<String>), String> {
+fn read(text: &str, now: i64) -> Result<i64, String> {
     let text = text.trim();
     if let Ok(number) = text.parse() {
-        return Ok((number, doubt_about_number(number)));
+        return read_number(number);
     }
     if let Some(epoch) = text.strip_prefix('@') {
-        return read_epoch(epoch).map(|time| (time, None));
+        return read_epoch(epoch);
     }
     if text.eq_ignore_ascii_case("now") {
-        return Ok((now, None));
+        return Ok(now);
     }
-    read_date(text).or_else(|| read_age(text, now)).ok_or_else(|| {
-        "expected a time such as 2025-01-31T12:00:00Z, an age such as 15m, @SECONDS since 1970, or milliseconds since 1970".into()
+    read_date(text).or_else(|| read_age(text, now)).unwrap_or_else(|| {
+        Err("expected a time such as 2025-01-31T12:00:00Z, an age such as 15m, @SECONDS since 1970, or milliseconds since 1970".into())
     })
 }
 
 /// Milliseconds have 13 digits from 2001 to 2286. Other numbers are probably something else.
-fn doubt_about_number(number: i64) -> Option<String> {
+fn read_number(number: i64) -> Result<i64, String> {
     let digits = number.to_string();
     let other = match (digits.len(), read_compact_date(&digits)) {
-        _ if number <= 0 => return None,
-        (13, _) => return None,
+        _ if number <= 0 => return Ok(number),
+        (13, _) => return Ok(number),
         (_, Some(date)) => format!("{} for the date", show(date)),
         (9 | 10, _) => format!("@{number} for seconds"),
         (16, _) => format!("@{number}us for microseconds"),
         (19, _) => format!("@{number}ns for nanoseconds"),
-        _ => "a unit for an age, as in 15m".into(),
+        _ => "a unit for an age, as in 15min".into(),
     };
-    Some(format!(
-        "'{number}' means milliseconds since 1970, which is {}; write {other}, or @{number}ms",
-        show(number)
+    Err(format!(
+        "'{number}' is ambiguous: write {other}, or @{number}ms for milliseconds since 1970"
     ))
 }
 
@@ -122,8 +122,8 @@ fn read_epoch(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Reads a date with an optional time of day and zone. The default zone is UTC.
-fn read_date(text: &str) -> Option<(i64, Option<String>)> {
+/// Reads a date with an optional time of day, and a zone. `None` if the text is no date.
+fn read_date(text: &str) -> Option<Result<i64, String>> {
     let upper = text.to_ascii_uppercase().replace(',', ".");
     let (date, rest) = upper.split_at_checked("2025-01-31".len())?;
     let rest = rest.strip_prefix(['T', ' ']).unwrap_or(rest);
@@ -137,15 +137,14 @@ fn read_date(text: &str) -> Option<(i64, Option<String>)> {
     let offset = match zone.trim() {
         "" => {
             let (exact, clock) = (show(local), format!("{clock}{padding}"));
-            let doubt = format!(
-                "'{text}' has no time zone and means UTC; write {exact}, or an offset as in {date}T{clock}+01:00"
-            );
-            return Some((local, Some(doubt)));
+            return Some(Err(format!(
+                "'{text}' has no time zone: write {exact} for UTC, or an offset as in {date}T{clock}+01:00"
+            )));
         }
         "Z" | "UTC" | "GMT" => 0,
         zone => read_offset(zone)?,
     };
-    Some((local - offset, None))
+    Some(Ok(local - offset))
 }
 
 /// Reads `+01:00`, `-0500` or `+01`.
@@ -159,14 +158,21 @@ fn read_offset(zone: &str) -> Option<i64> {
     Some(if zone.starts_with('-') { -offset } else { offset })
 }
 
-fn read_age(text: &str, now: i64) -> Option<(i64, Option<String>)> {
-    let age = text.strip_suffix(" ago").unwrap_or(text);
+fn without_ago(text: &str) -> &str {
+    text.trim().trim_end_matches(" ago")
+}
+
+/// `None` if the text is no age.
+fn read_age(text: &str, now: i64) -> Option<Result<i64, String>> {
+    let age = without_ago(text);
     let time = now.checked_sub(read_duration(age).ok()?.as_millis().try_into().ok()?)?;
     // An age of decades in seconds or less is a time since 1970 with a unit.
-    let is_epoch = time < now / 2 && read_epoch(age).is_ok();
-    let doubt =
-        is_epoch.then(|| format!("'{text}' means an age; write @{age} for a time since 1970"));
-    Some((time, doubt.or_else(|| minute_or_month(age))))
+    if time < now / 2 && read_epoch(age).is_ok() {
+        return Some(Err(format!(
+            "'{text}' is ambiguous: write @{age} for a time since 1970, or the age in days"
+        )));
+    }
+    Some(check_minutes(age).map(|()| time))
 }
 
 fn utc(text: &str) -> Option<i64> {
@@ -224,34 +230,42 @@ mod tests {
                 format!("{} -{hours:02}{minutes:02}", local(-offset)),
                 format!("{}.0+{hours:02}", local(hours * 3_600_000)),
             ] {
-                assert_eq!(read(&text, NOW), Ok((time, None)), "{text}");
+                assert_eq!(read(&text, NOW), Ok(time), "{text}");
                 let at = random.usize(..text.len());
                 let damaged = [&text[..at], "é", &text[at + 1..]].concat();
                 assert!(read(&damaged, NOW).is_err(), "{damaged}");
             }
         }
         for (text, age) in [("now", 0), ("1m", 60_000), ("2 hours ago", 7_200_000)] {
-            assert_eq!(read(text, NOW), Ok((NOW - age, None)));
+            assert_eq!(read(text, NOW), Ok(NOW - age));
         }
     }
 
     #[test]
-    fn ambiguous_forms_keep_their_meaning_and_get_an_exact_spelling() {
-        for (text, time, spelling) in [
-            ("1738324800", 1_738_324_800, "@1738324800 "),
-            ("1738324800000000", NOW * 1_000, "@1738324800000000us"),
-            ("20990101", 20_990_101, "2099-01-01T00:00:00Z"),
-            ("202501311200", 202_501_311_200, "2025-01-31T12:00:00Z"),
-            ("15", 15, "@15ms"),
-            ("1M", NOW - 60_000, "1month"),
-            ("1738324800s", 0, "@1738324800s"),
-            ("1970-01-02", 86_400_000, "1970-01-02T00:00:00Z"),
-            ("2025-01-31 12:00:00.000", NOW, "2025-01-31T12:00:00Z"),
+    fn ambiguous_forms_are_refused_with_an_exact_spelling() {
+        for (text, spelling) in [
+            ("1738324800", "@1738324800 "),
+            ("1738324800000000", "@1738324800000000us"),
+            ("20990101", "2099-01-01T00:00:00Z"),
+            ("202501311200", "2025-01-31T12:00:00Z"),
+            ("15", "@15ms"),
+            ("1M", "1month"),
+            ("1y6m ago", "6month"),
+            ("1738324800s", "@1738324800s"),
+            ("1970-01-02", "1970-01-02T00:00:00Z"),
+            ("2025-01-31 12:00:00.000", "2025-01-31T12:00:00Z"),
         ] {
-            let (found, doubt) = read(text, NOW).expect(text);
-            assert_eq!(found, time, "{text}");
-            assert!(doubt.expect(text).contains(spelling), "{text}");
+            assert!(read(text, NOW).expect_err(text).contains(spelling), "{text}");
         }
+        assert_eq!(read("0", NOW), Ok(0));
+    }
+
+    #[test]
+    fn a_cutoff_that_may_be_in_months_is_refused() {
+        for text in ["6m", "6m ago"] {
+            assert!(Cutoff::parse(text).expect_err(text).contains("6month"));
+        }
+        Cutoff::parse("6min ago").unwrap();
     }
 
     #[test]

@@ -3,12 +3,9 @@
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-
-use super::output;
 
 /// Units that durations are shown in, longest first, in nanoseconds.
 const TIME_UNITS: [(&str, u64); 4] =
@@ -19,12 +16,10 @@ const SIZE_UNITS: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 /// Reads a duration such as `250ms`, `1.5s`, `1m30s` or `7 days`. Units are humantime's, in any
-/// case. Warns if a minute may have been meant as a month.
+/// case. A minute that looks like a month is refused.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = read_duration(text)?;
-    if let Some(doubt) = minute_or_month(text) {
-        warn_once(doubt);
-    }
+    check_minutes(text)?;
     Ok(duration)
 }
 
@@ -42,35 +37,28 @@ pub(super) fn read_duration(text: &str) -> Result<Duration, String> {
         })
 }
 
-/// Describes a term that counts minutes but looks like months: `1M`, or the `m` in `1y6m` and `1m15d`.
-pub(super) fn minute_or_month(text: &str) -> Option<String> {
+/// Refuses a term that counts minutes but looks like months: `1M`, or the `m` in `1y6m` and `1m15d`.
+pub(super) fn check_minutes(text: &str) -> Result<(), String> {
     let terms: Vec<_> = terms(text).collect();
     let at = (0..terms.len()).find(|&at| {
         let follows_years = at > 0 && terms[at - 1].1.starts_with(['y', 'Y']);
         let next = terms.get(at + 1).map_or("", |(_, unit)| unit);
         let is_month_position = follows_years || next.starts_with(['w', 'W', 'd', 'D']);
         terms[at].1 == "M" || terms[at].1 == "m" && is_month_position
-    })?;
-    let (n, unit) = terms[at];
-    Some(format!("'{n}{unit}' means minutes; write {n}min or {n}month"))
+    });
+    at.map_or(Ok(()), |at| Err(minute_or_month(terms[at])))
 }
 
-/// Prints a warning about a value, once even if the value is parsed again.
-pub(crate) fn warn_once(text: String) {
-    static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let mut printed = PRINTED.lock().expect("panics abort");
-    if !printed.contains(&text) {
-        output::message(format!("warning: {text}"));
-        printed.push(text);
-    }
+fn minute_or_month((number, unit): (&str, &str)) -> String {
+    format!("'{number}{unit}' is ambiguous: write {number}min or {number}month")
 }
 
-/// Reads the age at which data is deleted. Months are plausible here, so `M` is refused.
+/// Reads the age at which data is deleted. Months are plausible here, so `6m` is refused too.
 pub fn parse_age(text: &str) -> Result<Duration, String> {
-    read_duration(text)?;
-    match terms(text).find(|(_, unit)| *unit == "M") {
-        Some((n, _)) => Err(format!("'{n}M' is ambiguous: write {n}month or {n}min")),
-        None => parse_duration(text),
+    let age = parse_duration(text)?;
+    match terms(text).collect::<Vec<_>>()[..] {
+        [term @ (_, "m")] => Err(minute_or_month(term)),
+        _ => Ok(age),
     }
 }
 
@@ -108,9 +96,19 @@ pub fn count_in<T: TryFrom<u64>>(
     }
 }
 
-/// Reads a size such as `256`, `64KiB` or `10GB`. Units are bytesize's, in any case: `G` and `GB`
+/// Reads a size such as `256B`, `64KiB` or `10GB`. Units are bytesize's, in any case: `G` and `GB`
 /// are powers of 1000, `Gi` and `GiB` powers of 1024.
 pub fn parse_size(text: &str) -> Result<u64, String> {
+    let size = parse_bytes(text)?;
+    let number = text.trim();
+    if size > 0 && !number.ends_with(char::is_alphabetic) {
+        return Err(format!("'{number}' has no unit: write {number}B, {number}MB or {number}GB"));
+    }
+    Ok(size)
+}
+
+/// As [`parse_size`], where a bare number can only mean bytes, as for the size of a generated record.
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let size = match terms(text).collect::<Vec<_>>()[..] {
         [(number, unit)] => {
             let unit = format!("1{unit}").parse::<ByteSize>().ok();
@@ -118,7 +116,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         }
         _ => None,
     };
-    size.ok_or_else(|| "expected bytes, or a number and a unit: 256, 4KiB, 10GB".into())
+    size.ok_or_else(|| "expected a number and a unit: 256B, 4KiB, 10GB".into())
 }
 
 /// Reads bytes per second: a size with an optional period, such as `50MB/s`, `50M` or `1TiB/h`, or bits
@@ -136,7 +134,7 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
     let bits = ["bits", "bit", "bps"].iter().find_map(|unit| lower.strip_suffix(unit));
     let rate = || {
         let size = match bits {
-            Some(bits) => parse_size(bits).ok()? / 8,
+            Some(bits) => parse_bytes(bits).ok()? / 8,
             None => parse_size(&lower).ok()?,
         };
         let period = period.trim();
@@ -245,22 +243,23 @@ mod tests {
     }
 
     #[test]
-    fn an_age_in_capital_m_is_ambiguous() {
-        for text in ["1M", "1 M", "1y6M", "1.5M2d"] {
+    fn an_age_that_may_be_in_months_is_refused() {
+        for text in ["1M", "1 M", "1y6M", "1.5M2d", "6m", " 6 m", "1y6m"] {
             assert!(parse_age(text).expect_err(text).contains("ambiguous"));
         }
-        for (text, seconds) in [("1m", 60), ("1Min", 60), ("1Month", 2_630_016)] {
+        for (text, seconds) in [("1m1s", 61), ("1h1m", 3_660), ("1Min", 60), ("1Month", 2_630_016)]
+        {
             assert_eq!(parse_age(text), Ok(Duration::from_secs(seconds)));
         }
     }
 
     #[test]
-    fn minutes_that_look_like_months_are_reported() {
+    fn minutes_that_look_like_months_are_refused() {
         for text in ["1M", "1h 30M", "1y6m", "1m15d", "2m 1week"] {
-            assert!(minute_or_month(text).expect(text).contains("month"));
+            assert!(parse_duration(text).expect_err(text).contains("month"));
         }
         for text in ["1m", "1m30s", "1d30m", "1Min", "5MS", "1y6month"] {
-            assert_eq!(minute_or_month(text), None, "{text}");
+            parse_duration(text).expect(text);
         }
     }
 
@@ -292,7 +291,7 @@ mod tests {
         for _ in 0..10_000 {
             let duration = Duration::from_nanos(random.u64(..) >> random.u32(..64));
             let text = humantime::format_duration(duration).to_string();
-            assert_eq!(parse_duration(&text), Ok(duration), "{text}");
+            assert_eq!(read_duration(&text), Ok(duration), "{text}");
             let text: String =
                 (0..random.usize(..5)).filter_map(|_| random.choice(pieces)).collect();
             if let Ok(duration) = parse_duration(&text) {
@@ -307,9 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_with_or_without_a_unit() {
+    fn sizes_need_a_unit() {
+        for text in ["10", " 1.5 ", "1073741824"] {
+            assert!(parse_size(text).expect_err(text).contains("no unit"));
+        }
+        assert_eq!(parse_bytes("256"), Ok(256));
         for (text, size) in [
-            ("256", 256),
+            ("256B", 256),
             ("64KiB", 65_536),
             ("1.5mib", 1_572_864),
             ("0", 0),
@@ -328,7 +331,7 @@ mod tests {
 
     #[test]
     fn rates_are_read_as_bytes_or_bits() {
-        let same = "50MB/s,50mb/s,50M,50000000, 50 MB / sec ,50MBps,50 MB per second,3GB/min,0.5GB/10s,\
+        let same = "50MB/s,50mb/s,50M,50000000B,400000000bps, 50 MB / sec ,50MBps,50 MB per second,3GB/min,0.5GB/10s,\
                     400Mbit/s,400 Mbits/s,400mbit,400Mbps,0.4gbps";
         for text in same.split(',') {
             assert_eq!(parse_rate(text), Ok(50_000_000), "{text}");
@@ -336,7 +339,7 @@ mod tests {
         assert_eq!(parse_rate("1.5MiB/s"), Ok(3 << 19));
         assert!(parse_rate("400Mb/s").expect_err("bits?").contains("400Mbit"));
         for text in
-            ["", "/s", "fast", "-5MB/s", "5MB/", "5MB/0s", "5MB/s/s", "1,5MB/s", "1000TB/ns"]
+            ["", "50", "/s", "fast", "-5MB/s", "5MB/", "5MB/0s", "5MB/s/s", "1,5MB/s", "1000TB/ns"]
         {
             assert!(parse_rate(text).is_err(), "{text:?} was accepted");
         }

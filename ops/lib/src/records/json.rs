@@ -4,13 +4,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::limits::LARGE_RECORD_SIZE_MAX;
 use ringwood_net::client::Message;
-use ringwood_net::text;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use super::LineError;
 use crate::cli::output::Wide;
-use crate::cli::units::warn_once;
 
 const SCHEMA: &str = "ringwood.record/v1";
 
@@ -202,16 +200,11 @@ impl Objects {
         self.skip_separators(buffer);
         let line = self.line_count + 1;
         let invalid = |why: &str| Err(LineError::Invalid(line, why.into()));
-        if let Some(format) = text::binary_format(buffer) {
-            return invalid(&format!("the input is {format}, not JSON"));
-        }
         match buffer[..] {
             [] if is_ended && self.array_line.is_some() => {
                 return invalid("the input ends within an array");
             }
             [] => return Ok(None),
-            // Part of a byte order mark.
-            [0xef] | [0xef, 0xbb] if !is_ended => return Ok(None),
             [b'{', ..] => {}
             _ => return invalid("expected a JSON object, as 'read -o json' prints it"),
         }
@@ -278,6 +271,7 @@ fn explain(error: &serde_json::Error, line: u64) -> String {
 }
 
 fn message(fields: Decoded) -> Result<Message, String> {
+    let is_copy = fields.schema.is_some();
     if let Some(schema) = fields.schema.filter(|schema| schema != SCHEMA) {
         return Err(format!("the schema is {schema:?}, expected {SCHEMA:?}"));
     }
@@ -291,8 +285,13 @@ fn message(fields: Decoded) -> Result<Message, String> {
     };
     message.key = fields.key.map(Field::bytes).transpose()?;
     message.timestamp = fields.timestamp_ms;
-    if let Some(1_000_000_000..10_000_000_000) = message.timestamp {
-        warn_once("a timestamp_ms looks like seconds, and is stored as a time in 1970".into());
+    // A copy keeps whatever time the original has.
+    if let Some(time @ 1_000_000_000..10_000_000_000) = message.timestamp
+        && !is_copy
+    {
+        return Err(format!(
+            "timestamp_ms looks like seconds; write {time}000, or add \"schema\":\"{SCHEMA}\" for a time in 1970"
+        ));
     }
     for (name, value) in fields.headers {
         message.headers.push((name.bytes()?, value.map(Field::bytes).transpose()?));
@@ -341,6 +340,9 @@ mod tests {
         {
             assert_eq!(decode(line.as_bytes()), Ok("a".into()));
         }
+        let mut early = Message::new("a");
+        early.timestamp = Some(1_738_324_800);
+        assert_eq!(decode(encode(0, &early).as_bytes()), Ok(early));
         for (line, cause) in [
             (&br#"{"text":"a","user":1}"#[..], "unknown field `user`"),
             (br#"{"text":"a","text":"b"}"#, "duplicate field"),
@@ -351,7 +353,7 @@ mod tests {
             (br#"{"schema":"other","text":"a"}"#, "the schema is"),
             (br#"[null,null,"a",null]"#, "a JSON object"),
             (b"{\"text\":\"\xe9\"}", "not UTF-8"),
-            (b"\x1f\x8b\x08", "gzip"),
+            (br#"{"text":"a","timestamp_ms":1738324800}"#, "looks like seconds"),
             (b"[", "within an array"),
         ] {
             let error = decode(line).expect_err(cause);

@@ -55,6 +55,12 @@ pub fn source_failure(error: &LineError, resume: &str) -> Failure {
             Failure::new(Exit::Refused, format!("line {line} is not a record: {why}"))
                 .fix(format!("correct the line; {resume}"))
         }
+        LineError::NotText(line, cause, fix) => Failure::new(Exit::Refused, format!("line {line} {cause}"))
+            .fix(format!("{fix}, or keep every byte with --raw; {resume}")),
+        LineError::Binary(format) => {
+            Failure::new(Exit::Refused, format!("the input is {format}, not text; nothing was stored"))
+                .fix("unpack it, or save it as plain text; --raw would split it at each newline byte")
+        }
         LineError::TooShort => {
             Failure::new(Exit::Refused, "the input has fewer records than --skip")
                 .fix("give the whole input of the run that you resume")

@@ -54,6 +54,9 @@ pub struct Options {
     /// Input format: plain lines, or the output of 'topic consume -o json'
     #[arg(long, value_name = "FORMAT", default_value = "lines", ignore_case = true)]
     pub input: Format,
+    /// Keep every byte of a line except its LF, and do not decode it as text
+    #[arg(long, conflicts_with = "input")]
+    raw: bool,
 }
 
 /// Accepts kcat's `NAME=VALUE` and rpk's `NAME:VALUE`.
@@ -63,9 +66,13 @@ fn parse_header(text: &str) -> Result<(Bytes, Option<Bytes>), &'static str> {
 }
 
 impl Options {
+    fn lines(&self) -> Lines<tokio::io::Stdin> {
+        Lines::new(tokio::io::stdin(), if self.raw { Format::Raw } else { self.input }, 0)
+    }
+
     /// Fails at the first line of stdin that [`produce`] would refuse, and stores nothing.
     pub async fn check_input(&self, rules: &Rules) -> Result<(), Failure> {
-        let (mut lines, mut number) = (Lines::new(tokio::io::stdin(), self.input, 0), 0);
+        let (mut lines, mut number) = (self.lines(), 0);
         let state = "nothing was stored";
         let invalid = |error| source_failure(&error, state);
         loop {
@@ -184,7 +191,7 @@ impl Producer<'_> {
         if std::io::stdin().is_terminal() {
             output::message("type one record per line; press Ctrl-D to finish");
         }
-        let mut lines = Lines::new(tokio::io::stdin(), self.options.input, 0);
+        let mut lines = self.options.lines();
         let bad_input = |error| source_failure(&error, "the records before it are stored");
         while self.failed.is_none() {
             if self.pending.len() == PENDING_COUNT_MAX {

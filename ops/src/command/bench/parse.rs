@@ -10,7 +10,7 @@ use ringwood_bench::schedule::BURST_SIZE_MAX;
 use ringwood_bench::sweep::{Ladder, Rung};
 use ringwood_core::id::Nanos;
 use ringwood_ops::cli::flags::lists;
-use ringwood_ops::cli::units::{parse_count, parse_duration, parse_size};
+use ringwood_ops::cli::units::{parse_bytes, parse_count, parse_duration};
 
 /// The percentiles that an objective may name.
 const PERCENTILES: [(&str, Share); 5] = [
@@ -117,7 +117,7 @@ fn parse_choice(text: &str) -> Result<Choice, String> {
 
 fn parse_record_size(text: &str) -> Result<usize, String> {
     // Saturates; `Payload` then rejects the size.
-    parse_size(text).map(|size| usize::try_from(size).unwrap_or(usize::MAX))
+    parse_bytes(text).map(|size| usize::try_from(size).unwrap_or(usize::MAX))
 }
 
 /// Parses a number with up to three decimals into thousandths.

@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// Offset of the first record to keep in each partition
     #[arg(long, group = "point", value_name = "OFFSET", value_parser = parse_count::<u64>)]
     before: Option<u64>,
-    /// Keep the records from the first whose timestamp is this or later: a date, a time, or an age such as 7d
+    /// Keep the records from the first whose timestamp is this or later: a time with its zone, or an age such as 7d
     #[arg(long, group = "point", value_name = "TIME", value_parser = Cutoff::parse)]
     before_time: Option<Cutoff>,
     /// Delete all records that the topic has now
@@ -50,17 +50,17 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let overview = client.overview_with_sizes().await.map_err(catalog_failure)?;
     let logs = topics::find(&client, &overview, &args.topic)?.partitions;
     let selected = Partitions::find(&client, &args.topic)?.select(&args.partition)?;
+    let cluster_time = overview.earliest_time.or(overview.time);
+    let before_time = args.before_time.map(|cutoff| cutoff.time(cluster_time));
     let examine = async |index: usize| {
         let log = &logs[index].name;
         let fault = |error| connect::trim_failure(log, args.before.unwrap_or(0), error);
         // The end comes first, so that a record that arrives during the search stays.
         let extent = Extent::of(&client, logs[index]).await.map_err(fault)?;
-        let before = match args.before_time {
-            Some(cutoff) => client
-                .offset_at_time(log, cutoff.time(overview.earliest_time.or(overview.time)))
-                .await
-                .map_err(fault)?
-                .map(|it| it.min(extent.end)),
+        let before = match before_time {
+            Some(time) => {
+                client.offset_at_time(log, time).await.map_err(fault)?.map(|it| it.min(extent.end))
+            }
             None => args.before,
         };
         let cut = before.unwrap_or(extent.end);
