@@ -175,7 +175,7 @@ pub struct Accepted {
     pub operation: Option<u64>,
     /// A revision that includes the change.
     pub revision: u64,
-    /// After a change of users or rights: the nodes that have not confirmed that they enforce it.
+    /// After a change of users, rights or limits: the nodes that have not confirmed that they enforce it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<String>,
 }

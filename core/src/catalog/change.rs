@@ -20,7 +20,7 @@ use crate::topology::{Compaction, DefaultChanges, Granularity, Log, Retention, i
 pub enum Change {
     /// Creates all of these logs, or none.
     CreateLogs(Vec<String>, LogOptions),
-    /// Changes the options that are set.
+    /// Changes the options that are set. A topic's partition takes no retention or compaction of its own.
     AlterLogs(Vec<String>, LogOptions),
     /// Deletes logs and their records.
     DeleteLogs(Vec<String>),
@@ -262,9 +262,6 @@ pub struct LogOptions {
     pub(super) record_size_max: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) storage: StorageChange,
-    /// Release 0.1.5 ignores it.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) follows_first: bool,
     /// Release 0.1.6 ignores it.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) is_topic: bool,
@@ -380,19 +377,25 @@ impl LogOptions {
         }
     }
 
-    /// Also gives all logs of a change the other settings of the first, as for the partitions of a topic.
-    #[doc(hidden)]
-    pub fn follow_first(mut self) -> Self {
-        self.follows_first = true;
-        self
-    }
-
-    /// Says that the change creates, grows or alters a topic, and not single logs. A change to a recorded topic
-    /// then also does what [`follow_first`](Self::follow_first) does.
+    /// Says that the change creates, grows or alters a topic, and not single logs.
     #[doc(hidden)]
     pub fn for_topic(mut self) -> Self {
         self.is_topic = true;
         self
+    }
+
+    /// Whether these options set or lift retention or compaction.
+    pub(super) fn changes_limits(&self) -> bool {
+        self.retain_seconds.or(self.retain_bytes).is_some() || !is_default(&self.compaction)
+    }
+
+    /// Whether these options can make a log delete records that it would have kept.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_delete(&self) -> bool {
+        let limits = self.retention(Retention::default()).unwrap_or_default();
+        let can_compact = self.compaction.on != Some(false) && !is_default(&self.compaction);
+        limits != Retention::default() || can_compact
     }
 
     /// Whether `logs` have the settings of `model` once these options apply to all of them.

@@ -59,7 +59,7 @@ pub use self::lineage::{Cause, Lineage, Outsider, Verdict};
 use self::moves::{Move, Running};
 pub use self::outsiders::{Objection, Outsiders};
 pub use self::racks::Racks;
-pub use self::recover::Recovery;
+pub use self::recover::{LiftedLimits, Recovery};
 use self::request::Decisions;
 pub use self::restore::Spread;
 pub use self::settings::{SettingChanges, in_sync_warning};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::lineage::NOT_STARTED;
 use super::request::Decisions;
+use super::topics::Topic;
 use super::{Catalog, Check, OperationState, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::{CATALOG, Level, Retention, first_revision, main_name};
@@ -24,6 +25,19 @@ pub struct Recovery {
     pub forced: Vec<(GroupId, String, String)>,
     /// Logs without a surviving voter. They are deleted.
     pub lost: Vec<String>,
+}
+
+/// The retention and compaction that a log had before a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LiftedLimits {
+    /// The log's name.
+    pub log: String,
+    /// The recorded topic of which the log is a partition.
+    pub topic: Option<String>,
+    /// Its limits of age and size.
+    pub retention: Retention,
+    /// Whether compaction was on. Its other settings stay.
+    pub was_compacted: bool,
 }
 
 impl Catalog {
@@ -140,27 +154,25 @@ impl Catalog {
         }
     }
 
-    /// Whether these nodes can run this catalog without `me`, and so apply its limits before a recovery reaches them.
-    #[must_use]
-    pub fn has_quorum_without(&self, me: NodeId, names: &[String]) -> bool {
-        let is_named = |node: &&NodeId| {
-            **node != me && names.iter().any(|it| self.find_node(it) == Ok(**node))
-        };
-        let log = self.topology.logs.get(&CATALOG);
-        log.is_some_and(|it| 2 * it.voters.iter().filter(is_named).count() > it.voters.len())
-    }
-
-    /// Turns off a log's retention and compaction in a recovered state, which may lack such a change.
+    /// Turns off all retention and compaction in a recovered state, because the lost nodes may have lifted any of it.
     #[doc(hidden)]
-    pub fn lift_limits(&mut self, name: &str) -> Result<(), Refusal> {
-        let (group, _) = self.user_logs().find(|(_, log)| log.name == name).ok_or_else(|| {
-            let reason = format!("the recovered cluster has no log named {name}");
-            Refusal::new(Check::Invalid, reason, "--dry-run lists the logs with limits")
-        })?;
-        let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
-        log.retention = Some(Retention::default());
-        log.compaction.on = log.compaction.on.map(|_| false);
-        Ok(())
+    pub fn lift_limits(&mut self) -> Vec<LiftedLimits> {
+        let mut lifted = Vec::new();
+        for group in Vec::from_iter(self.user_logs().map(|(group, _)| group)) {
+            let log = &self.topology.logs[&group];
+            let retention = log.retention.unwrap_or_default();
+            let was_compacted = log.compaction.is_on();
+            if retention == Retention::default() && !was_compacted {
+                continue;
+            }
+            let topic = self.recorded_topic_of(&log.name).map(str::to_owned);
+            lifted.push(LiftedLimits { log: log.name.clone(), topic, retention, was_compacted });
+            let log = Arc::make_mut(self.topology.logs.get_mut(&group).expect("the log exists"));
+            log.retention = log.retention.map(|_| Retention::default());
+            log.compaction.on = log.compaction.on.map(|_| false);
+        }
+        self.topics.values_mut().for_each(Topic::lift_limits);
+        lifted
     }
 
     /// Whether this state comes from a recovery, and has no position in the log yet.

@@ -20,12 +20,13 @@ pub(super) type Settings = BTreeMap<String, String>;
 /// New values by name. `None` removes a setting.
 pub type SettingChanges = BTreeMap<String, Option<String>>;
 
-/// A warning if a topic's settings ask for more copies than the majority that acknowledges a write.
+/// A warning if a topic's settings ask for more copies than the majority that acknowledges a write. As in
+/// Kafka, a value above the number of replicas means all of them.
 #[must_use]
 pub fn in_sync_warning(settings: &Settings, voter_count: usize) -> Option<String> {
     let wanted: usize = settings.get("min.insync.replicas")?.trim().parse().ok()?;
     let majority = voter_count / 2 + 1;
-    (wanted > majority).then(|| format!(
+    (wanted.min(voter_count) > majority).then(|| format!(
         "min.insync.replicas={wanted} is not honoured: a write is acknowledged once it is on the disks of a majority of the replicas, {majority} of {voter_count}"
     ))
 }

@@ -56,6 +56,12 @@ impl Topic {
         }
     }
 
+    /// Turns off the retention and compaction that new partitions inherit.
+    pub(super) fn lift_limits(&mut self) {
+        self.retention = self.retention.map(|_| Retention::default());
+        self.compaction.on = self.compaction.on.map(|_| false);
+    }
+
     /// A log with the topic's settings, and without a name or replicas.
     pub(super) fn model(&self) -> Log {
         Log {
@@ -87,6 +93,12 @@ impl Catalog {
             Some(_) => !log.settings.is_empty(),
             None => false,
         }
+    }
+
+    /// The recorded topic of which this log is a partition.
+    pub(super) fn recorded_topic_of<'a>(&self, log: &'a str) -> Option<&'a str> {
+        let (name, index) = partition_of(log)?;
+        (index < self.topics.get(name)?.partition_count).then_some(name)
     }
 
     /// Records the settings of a first partition as those of its topic.

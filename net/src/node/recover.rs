@@ -4,7 +4,7 @@ use std::io::ErrorKind::{PermissionDenied, Unsupported};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringwood_core::catalog::{Catalog, Check, Recovery, Refusal};
+use ringwood_core::catalog::{Catalog, LiftedLimits, Recovery};
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::Voter;
 use ringwood_core::topology::Topology;
@@ -38,14 +38,14 @@ pub struct PlannedRecovery {
     pub identity: Identity,
     /// What will happen.
     pub recovery: Recovery,
+    /// The retention and compaction that the recovery turns off.
+    pub lifted: Vec<LiftedLimits>,
     catalog: Catalog,
     dir: PathBuf,
     lock: Directory,
     /// An earlier run has set the same state aside.
     is_repeated: bool,
     place: SetAsidePlace,
-    /// The other survivors can run the old catalog.
-    has_rival_quorum: bool,
 }
 
 impl PlannedRecovery {
@@ -64,19 +64,18 @@ impl PlannedRecovery {
         let is_repeated = earlier.is_some();
         catalog = earlier.unwrap_or(catalog);
         let (identity, _) = founding.current(&founding.addresses().apply(&catalog));
-        let has_rival_quorum = catalog.has_quorum_without(identity.node, keep);
         let recovery = catalog.recover(clock::date(), identity.node, keep);
         let recovery =
             recovery.map_err(|refusal| ConfigError::unusable(dir, refusal.to_string()))?;
         Ok(Self {
             identity,
             recovery,
+            lifted: catalog.lift_limits(),
             catalog,
             dir: dir.to_owned(),
             lock,
             is_repeated,
             place: SetAsidePlace::DataDirectory,
-            has_rival_quorum,
         })
     }
 
@@ -85,19 +84,6 @@ impl PlannedRecovery {
     #[must_use]
     pub fn topology(&self) -> &Topology {
         self.catalog.topology()
-    }
-
-    /// Turns off a log's retention and compaction.
-    #[doc(hidden)]
-    pub fn lift_limits(&mut self, log: &str) -> Result<(), Refusal> {
-        if self.has_rival_quorum {
-            return Err(Refusal::new(
-                Check::Invalid,
-                "the other survivors are a majority of the catalog, so they would apply its limits if they started first",
-                "start the survivors and use 'ringwood log alter', then stop them and recover without --lift-limits",
-            ));
-        }
-        self.catalog.lift_limits(log)
     }
 
     /// The names of the nodes that would be shut out although they are running.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringwood_core::catalog::access::{Resource, Right};
 use ringwood_core::topology::{CATALOG_NAME, Level, kept_name};
 use ringwood_net::client::admin::Change;
-use ringwood_net::client::{Client, FetchError, ReplicaState};
+use ringwood_net::client::{CatalogError, Client, FetchError, ReplicaState};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name};
 use ringwood_ops::cli::output::{self, Output, Wide};
@@ -14,7 +14,8 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::remote::survey::{Log, Survey, lacks_quorum};
 use serde::Serialize;
 
-use crate::command::unasked::{Unasked, print_steps, require};
+use crate::command::admin::{Asked, confirm_steps};
+use crate::command::unasked::{print_steps, require};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// This many of the longest names fit in one request.
@@ -37,7 +38,7 @@ const EPOCH_COUNT_MAX: usize = 2048;
     after_help = "\
 Examples:
   ringwood log accept-loss log-0
-  ringwood log accept-loss --all"
+  ringwood log accept-loss --all --yes"
 )]
 pub(super) struct Args {
     /// Logs to recover
@@ -49,7 +50,7 @@ pub(super) struct Args {
     all: bool,
 
     #[command(flatten)]
-    flags: Unasked,
+    flags: Asked,
 }
 
 /// The document of `log accept-loss -o json`. Fields are only ever added.
@@ -69,7 +70,6 @@ struct Recovered<'a> {
 pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_logs(&client, args.logs.iter().map(String::as_str))?;
-    let deadline = Instant::now() + global.append_timeout();
     let overview = client.overview().await.ok();
     let mut survey = connect::survey_with(&client, overview.as_ref()).await;
     let is_selected = |log: &&Log| match args.all {
@@ -86,32 +86,18 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         for log in &stuck {
             require(&client, Right::Admin, Resource::Log, log).await?;
         }
-        let step = |log: &Log| {
-            let end = log
-                .end_offset
-                .map_or("its last intact record".into(), |it| format!("offset {}", it.0));
-            format!(
-                "continue {} from its most complete replica; acknowledged records from {end} on may be lost, and their offsets used again",
-                log.name
-            )
-        };
-        let mut steps = Vec::from_iter(leaderless(&survey, &stuck).into_iter().map(step));
-        if survey.has_catalog_alarm() {
-            steps.push("do the same for the catalog, which may lose its latest changes".into());
-        }
-        if survey.has_kept_log_alarm() {
-            steps.push(
-                "do the same for the compacted records of these logs, where they have no leader"
-                    .into(),
-            );
-        }
-        return print_steps(global, &steps);
+        return print_steps(global, &steps(&survey, &stuck));
+    }
+    if args.flags.needs_confirmation() {
+        confirm_steps(&steps(&survey, &stuck)).await?;
     }
     if overview.as_ref().is_some_and(|it| it.problem.is_some()) {
-        accept_for_catalog(&client, &survey, deadline).await;
+        accept_for_catalog(&client, &survey, Instant::now() + global.append_timeout()).await;
     }
+    // A catalog that stays unavailable does not keep the logs down.
+    let mut epochs = Ok(());
     if overview.is_none_or(|it| it.level >= Level::V4.0) {
-        start_epochs(&client, &stuck).await;
+        epochs = start_epochs(&client, &stuck).await;
     }
     let deadline = Instant::now() + global.append_timeout();
     while !leaderless(&survey, &stuck).is_empty() {
@@ -145,18 +131,42 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         });
     }
     print(&report, global)?;
+    epochs.map_err(|error| {
+        let cause = format!(
+            "the logs continue, but no leader epoch was started, so Kafka consumers cannot notice a loss: {error}"
+        );
+        Failure::new(Exit::Unhealthy, cause).fix("rewind the consumers that are beyond these ends")
+    })?;
     Ok(Exit::Ok)
 }
 
-/// The epochs start before any offset is reused. A catalog that stays unavailable does not keep the logs down.
-async fn start_epochs(client: &Client, logs: &[String]) {
-    for logs in logs.chunks(EPOCH_COUNT_MAX) {
-        if let Err(error) = client.apply(&Change::StartEpochs(logs.to_vec())).await {
-            return output::message(format!(
-                "warning: no leader epoch was started, so Kafka consumers cannot notice a loss; rewind those beyond the ends below: {error}"
-            ));
-        }
+fn steps(survey: &Survey, stuck: &[String]) -> Vec<String> {
+    let step = |log: &Log| {
+        let end =
+            log.end_offset.map_or("its last intact record".into(), |it| format!("offset {}", it.0));
+        format!(
+            "continue {} from its most complete replica; acknowledged records from {end} on may be lost, and their offsets used again",
+            log.name
+        )
+    };
+    let mut steps = Vec::from_iter(leaderless(survey, stuck).into_iter().map(step));
+    if survey.has_catalog_alarm() {
+        steps.push("do the same for the catalog, which may lose its latest changes".into());
     }
+    if survey.has_kept_log_alarm() {
+        steps.push(
+            "do the same for the compacted records of these logs, where they have no leader".into(),
+        );
+    }
+    steps
+}
+
+/// The epochs start before any offset is reused.
+async fn start_epochs(client: &Client, logs: &[String]) -> Result<(), CatalogError> {
+    for logs in logs.chunks(EPOCH_COUNT_MAX) {
+        client.apply(&Change::StartEpochs(logs.to_vec())).await?;
+    }
+    Ok(())
 }
 
 /// The catalog shares the journal of shard 0, so the same fault usually stops it too. Nodes that

@@ -29,7 +29,7 @@ use ringwood_ops::cli::{refusal, signals};
 use ringwood_ops::remote::connect;
 use serde_json::{Value, json};
 
-use super::admin::print;
+use super::admin::{Asked, confirm_steps, print};
 use super::init::{layout_failure, parse_shards, parse_voter};
 use super::unasked::{Unasked, print_steps};
 
@@ -49,7 +49,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 Examples:
   ringwood backup create /mnt/backups/orders
   ringwood backup verify s3://backups/orders
-  ringwood backup prune s3://backups/orders --keep 7
+  ringwood backup prune s3://backups/orders --keep 7 --yes
   ringwood backup restore-log s3://backups/orders payments --as payments-old
   ringwood backup restore s3://backups/orders d1 --cluster drill --node n1 --voters n1=a:7401"
 )]
@@ -92,6 +92,7 @@ enum Subcommand {
     /// Restore one log or topic into a running cluster, at its offsets
     ///
     /// Its clients wait until it is complete. If the command is interrupted, repeat it with the same --id.
+    /// It asks for confirmation only if the log would lose its fencing token.
     RestoreLog {
         #[command(flatten)]
         backup: Choice,
@@ -105,7 +106,7 @@ enum Subcommand {
         #[arg(long)]
         from_archive: bool,
         #[command(flatten)]
-        flags: Unasked,
+        flags: Asked,
     },
 }
 
@@ -248,11 +249,16 @@ async fn restore_log(
     mut warnings: Vec<String>,
     name: &str,
     new_name: &str,
-    flags: Unasked,
+    flags: Asked,
     global: &Global,
 ) -> Result<Exit, Failure> {
     let mut targets = import::select(backup, name, new_name)?;
+    import::require_whole(backup, name)?;
     let client = connect(global).await?;
+    let unfencing = import::unfencing_steps(&client, backup, &targets).await?;
+    if !unfencing.is_empty() && flags.needs_confirmation() {
+        confirm_steps(&unfencing).await?;
+    }
     let size = import::restore(&client, backup, &mut targets, &mut warnings, flags.dry_run).await?;
     warn(&warnings);
     if flags.dry_run {
@@ -266,7 +272,7 @@ async fn restore_log(
                 Some(_) => format!("continue {name} with {records}"),
             }
         };
-        return print_steps(global, &Vec::from_iter(targets.iter().map(step)));
+        return print_steps(global, &Vec::from_iter(targets.iter().map(step).chain(unfencing)));
     }
     let id = backup.id();
     let logs = targets.iter().map(

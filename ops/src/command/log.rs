@@ -16,8 +16,8 @@ use serde::Serialize;
 
 use super::accept_loss;
 use super::admin::consequences::Extent;
-use super::admin::{logs, replica};
-use super::unasked::{Unasked, require};
+use super::admin::{Asked, confirm_steps, logs, replica};
+use super::unasked::require;
 
 /// How long a trim waits to learn what it deletes. It must also work on a log that cannot be read.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ enum Subcommand {
     after_help = "\
 Examples:
   ringwood log trim log-0 --before 1000 --dry-run
-  ringwood log trim log-0 --before 1000"
+  ringwood log trim log-0 --before 1000 --yes"
 )]
 struct Trim {
     /// Log to trim
@@ -62,7 +62,7 @@ struct Trim {
     before: u64,
 
     #[command(flatten)]
-    flags: Unasked,
+    flags: Asked,
 }
 
 /// The document of `log trim -o json`.
@@ -87,10 +87,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     }
 }
 
-async fn trim(
-    Trim { log, before, flags: Unasked { dry_run, .. } }: Trim,
-    global: &Global,
-) -> Result<Exit, Failure> {
+async fn trim(Trim { log, before, flags }: Trim, global: &Global) -> Result<Exit, Failure> {
     let client = connect::open(global).await?;
     connect::require_log(&client, &log).await?;
     // A trim does not need the catalog, so no other failure stops it.
@@ -106,6 +103,7 @@ async fn trim(
         Some(start) => describe(&log, start, before, client.has_kept_log(&log)),
         None => format!("all records of {log} below offset {before}"),
     };
+    let dry_run = flags.dry_run;
     let (start, first, text) = if dry_run {
         require(&client, Right::Admin, Resource::Log, &log).await?;
         let start = client.start_offset(&log).await.map_err(fault)?;
@@ -132,6 +130,9 @@ async fn trim(
     } else {
         let start = client.unless_silent(LOOKUP_TIMEOUT, client.start_offset(&log)).await;
         let start = start.ok().and_then(Result::ok);
+        if flags.needs_confirmation() {
+            confirm_steps(&[format!("delete {}", deleted(start))]).await?;
+        }
         let first = client.trim(&log, before).await.map_err(fault)?;
         output::message(format!("deleted {}", deleted(start)));
         (start, first, format!("{log} begins at {first}\n"))

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use ringwood_core::catalog::LiftedLimits;
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX, Retention};
+use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX};
 use ringwood_kafka::topic::partition_of;
 use ringwood_net::node::recover::{EarlierState, PlannedRecovery};
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -28,6 +30,7 @@ use super::verify::damage_table;
 ///   2. Compare them with --dry-run. Choose the highest catalog revision, then the most records.
 ///   3. Run this command on that directory only, with the other survivors in --keep.
 ///   4. Start that node, then the others. Run 'member add' for new ones, which restores the replicas.
+///   5. Set retention and compaction again. A recovery turns both off, and prints what they were.
 ///
 /// All other nodes are shut out: they pause as soon as they and the recovered cluster reach each other,
 /// unless their cluster has removed this node, or still runs it from another directory.
@@ -42,9 +45,6 @@ pub(crate) struct Args {
     /// Other surviving nodes
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = parse_name)]
     keep: Vec<String>,
-    /// Turn off the retention and compaction of these logs, before the nodes can delete records
-    #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
-    lift_limits: Vec<String>,
     /// Continue from a damaged replica, although another survivor may have an intact one
     #[arg(long)]
     accept_damage: bool,
@@ -64,9 +64,6 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
     let mut planned = PlannedRecovery::new(&args.dir, &args.keep).map_err(refusal::of_start)?;
-    for log in &args.lift_limits {
-        planned.lift_limits(log).map_err(|refusal| Failure::new(Exit::Refused, refusal))?;
-    }
     let (ends, damage) = examine(&args.dir, &planned)?;
     let _ = output::print(&page(&planned, &ends))?;
     if !damage.is_empty() {
@@ -175,15 +172,46 @@ fn examine(
     Ok((ends, damage))
 }
 
-/// The logs that can delete records as soon as the nodes start.
-fn limited_logs(planned: &PlannedRecovery) -> String {
-    let limited = planned.topology().logs.values().filter(|log| {
-        log.compaction.is_on() || log.retention.is_some_and(|it| it != Retention::default())
+/// The command that sets a log's limits again. For a partition, it sets those of the whole topic.
+fn command_for(limits: &LiftedLimits) -> String {
+    let age = limits.retention.seconds.map(|seconds| {
+        let text = humantime::format_duration(Duration::from_secs(seconds)).to_string();
+        // A lone `m` would be refused as ambiguous.
+        text.replace(' ', "") + if text.ends_with('m') { "in" } else { "" }
     });
-    match Vec::from_iter(limited.map(|log| &*log.name)) {
-        names if names.is_empty() => "none".into(),
-        names => format!("{}; to turn both off, use --lift-limits", names.join(", ")),
+    let size = limits.retention.bytes.map(|bytes| format!("{bytes}B"));
+    let (mut command, age_flag, size_flag, compact_flag) = match &limits.topic {
+        Some(topic) => {
+            let policy = match age.is_some() || size.is_some() {
+                true => " -c cleanup.policy=compact,delete",
+                false => " -c cleanup.policy=compact",
+            };
+            (format!("topic alter {topic}"), "-c retention.ms=", "-c retention.bytes=", policy)
+        }
+        None => {
+            (format!("log alter {}", limits.log), "--retain-for ", "--retain-size ", " --compact")
+        }
+    };
+    command.extend(age.map(|age| format!(" {age_flag}{age}")));
+    command.extend(size.map(|size| format!(" {size_flag}{size}")));
+    if limits.was_compacted {
+        command += compact_flag;
     }
+    command
+}
+
+/// Lists the limits that the recovery turns off.
+fn lifted_text(lifted: &[LiftedLimits]) -> String {
+    if lifted.is_empty() {
+        return String::new();
+    }
+    let mut text =
+        "retention and compaction are turned off, because later changes to them may be lost;\n\
+                    once the cluster runs, set those again that still hold:\n"
+            .to_owned();
+    let commands = BTreeSet::from_iter(lifted.iter().map(command_for));
+    text.extend(commands.iter().map(|command| format!("  ringwood {command}\n")));
+    text
 }
 
 /// Warns that a topic ends at its first missing partition.
@@ -217,18 +245,16 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
     }
     format!(
         "plan: recover cluster {} from {me}, at catalog revision {}\n  shut out: {}\n  logs that keep a majority and lose nothing: {}\n  \
-         logs whose retention or compaction applies from the start: {}\n  \
-         logs without limits of their own follow the flags --retain-for and --retain-size of 'serve'\n  \
          later changes to logs, members and leases are lost, and lost offsets are used again\n  \
          a lease can get a second holder, unless you stop its holder or wait for its TTL\n  \
          later changes to passwords, rights and quotas are lost too, and deleted users may return\n  \
-         with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n{}",
+         with TLS, so may revoked certificates; those of the nodes that are shut out stay valid until 'ringwood cert revoke'\n\n{}\n{}{}",
         planned.identity.cluster_name,
         recovery.revision,
         if recovery.removed.is_empty() { "nobody".into() } else { recovery.removed.join(", ") },
         recovery.intact.len(),
-        limited_logs(planned),
         output::table_text(&mut table),
+        lifted_text(&planned.lifted),
         topic_warning(&recovery.lost),
     )
 }

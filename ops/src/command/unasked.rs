@@ -1,4 +1,4 @@
-//! `--dry-run` and `--yes` for the commands that act at once. Scripts rely on that, so they never ask.
+//! `--dry-run` and `--yes` for the commands that delete no records, and so act without asking.
 
 use std::io::{BufRead, IsTerminal, stdin};
 use std::path::Path;

@@ -31,8 +31,8 @@ fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
     }
     old.feed("append plain --producer 7 --epoch 0 --sequence 0", "a\n");
     old.feed("append plain --key k --timestamp 1h --fence 35", "b\n");
-    old.run("log trim trimmed --before 150");
-    old.run("log trim emptied --before 100");
+    old.run("log trim trimmed --before 150 --yes");
+    old.run("log trim emptied --before 100 --yes");
     (0..9).for_each(|n| _ = old.feed(&format!("append compacted --key k{}", n % 3), "v\n"));
     old.await_read("compacted", "the log is compacted", |it| it.len() == 3);
     let location = old.dir("backup").display().to_string();

@@ -27,8 +27,8 @@ fn a_log_with_the_longest_name_works_with_every_command() {
     fleet.fails(2, &format!("log create {name}x"), "1 to 264 characters");
     fleet.run(&format!("log create {name}"));
     fleet.feed(&format!("append {name}"), "one\ntwo\n");
-    fleet.run(&format!("log trim {name} --before 1"));
-    fleet.run(&format!("log alter {name} --retain-for 7d"));
+    fleet.run(&format!("log trim {name} --before 1 --yes"));
+    fleet.run(&format!("log alter {name} --retain-for 7d --yes"));
     fleet.run(&format!("user grant alice read --logs {name}"));
     for args in ["status -o json", "log list", "user list", &format!("log describe {name}")] {
         assert!(fleet.run(args).contains(&name), "{args}");
@@ -74,7 +74,7 @@ fn a_0_1_1_cluster_gets_long_names_and_settings_by_upgrading() {
     fleet.fails(5, &create, "cluster upgrade");
     let refused = runtime.block_on(client.apply(&alter)).unwrap_err();
     assert!(refused.to_string().contains("cluster upgrade"), "{refused}");
-    fleet.run("cluster upgrade");
+    fleet.run("cluster upgrade --yes");
     fleet.run(&create);
     runtime.block_on(client.apply(&alter)).unwrap();
 }
@@ -151,4 +151,29 @@ fn a_log_with_a_granularity_serves_and_stores_little_more_than_its_size_limit() 
     });
     assert!(first_offset("fine") <= 290);
     assert_eq!(first_offset("coarse"), 0);
+}
+
+#[test]
+fn a_stored_demand_for_more_copies_than_a_majority_is_reported_as_not_honoured() {
+    let mut fleet = Fleet::init(3, "--logs a --shards 1");
+    for name in ["n1", "n2", "n3"] {
+        crate::security::serve(&mut fleet, name, "");
+    }
+    fleet.await_health();
+    // A restore brings the settings that an earlier release has accepted.
+    let restoring = LogOptions::default().for_topic().restoring(Some(1));
+    let settings = [("min.insync.replicas".into(), Some("3".into()))].into();
+    let create = Change::CreateLogs(vec!["t-0".into()], restoring).with_settings(settings);
+    let finish = Change::AlterLogs(vec!["t-0".into()], LogOptions::default().restoring(None));
+    let runtime = Runtime::new().unwrap();
+    let client = runtime.block_on(fleet.client());
+    for change in [create, finish] {
+        runtime.block_on(client.apply(&change)).unwrap();
+    }
+
+    let warning = "min.insync.replicas=3 is not honoured";
+    assert!(fleet.run("topic describe t").contains(warning));
+    crate::security::await_log(&fleet, "n1", &format!("topic t: {warning}"));
+    fleet.run("topic alter t -c min.insync.replicas=2");
+    assert!(!fleet.run("topic describe t").contains("honoured"));
 }

@@ -409,7 +409,7 @@ fn a_host_that_is_ahead_with_half_of_the_nodes_trims_and_prunes_nothing_young() 
     let mut on_right_host = fleet.command("backup create copy");
     succeed(on_right_host.env("LD_PRELOAD", fleet.dir("clocks.so")), "");
     fleet.run("backup create copy");
-    fleet.run("backup prune copy --keep-for 7d");
+    fleet.run("backup prune copy --keep-for 7d --yes");
     let backup_count = fleet.run("backup list copy").lines().count();
     assert_eq!((records.as_str(), backup_count), ("young\n", 2));
 }

@@ -100,7 +100,7 @@ fn one_full_disk_stops_nothing_and_three_can_be_emptied() {
     // n1 must apply this trim although it has no space to catch up to it.
     let end = fleet.json("status")["logs"][0]["end_offset"].clone();
     let end = end.as_str().unwrap();
-    fleet.run(&format!("log trim a --before {end} --timeout 60s"));
+    fleet.run(&format!("log trim a --before {end} --timeout 60s --yes"));
     await_removal(fleet, "log-1/segment-00000000");
     fleet.run(&append("c", 1));
 }
@@ -157,7 +157,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
     });
     assert!(fleet.output("read c").stdout == lines);
     fleet.run("backup create copy");
-    assert_eq!(fleet.run("log trim c --before 96 --timeout 2s"), "c begins at 96\n");
+    assert_eq!(fleet.run("log trim c --before 96 --timeout 2s --yes"), "c begins at 96\n");
     await_removal(fleet, kept);
     assert_eq!(fleet.run("read c"), "");
 }

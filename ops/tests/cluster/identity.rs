@@ -199,7 +199,8 @@ fn a_late_copy_of_a_refused_trim_deletes_nothing() {
     fleet.feed("append a", "1\n");
     let address = fleet.addresses["n1"].clone();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let trim = format!("log trim a --before 3 --endpoints {}", listener.local_addr().unwrap());
+    let trim =
+        format!("log trim a --before 3 --endpoints {} --yes", listener.local_addr().unwrap());
     let recorder = std::thread::spawn(move || {
         let (mut near, mut far) =
             (listener.accept().unwrap().0, TcpStream::connect(address).unwrap());

@@ -27,7 +27,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
     let deletes = |flags| fleet.run(&format!("log alter b {flags} --dry-run")).contains("delete");
     assert!(deletes("--retain-for off"), "the size limit stays");
     assert!(!deletes("--retain-for off --retain-size off"));
-    fleet.run("log alter b --retain-for 1s");
+    fleet.run("log alter b --retain-for 1s --yes");
     assert_eq!(
         fleet.json("log describe b")["retention"],
         json!({ "bytes": "1073741824", "seconds": "1" })
@@ -37,7 +37,7 @@ fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
 
     fleet.change("log delete a first");
     fleet.change("cluster set --shards 2");
-    fleet.fails(5, "cluster set --shards 1", "only grows");
+    fleet.fails(5, "cluster set --shards 1 --yes", "only grows");
     fleet.run("log create a");
     assert_eq!(fleet.json("log describe a")["shard"], 1);
     fleet.feed("append a", "new\n");
@@ -129,14 +129,14 @@ fn a_released_cluster_gains_its_catalog_after_a_rolling_upgrade() {
     let mut fleet = Fleet::start_with(old, 3, "--logs a");
     let load = fleet.load(&["a"]);
     for name in ["n1", "n2", "n3"] {
-        fleet.fails(5, "cluster upgrade", "every node");
+        fleet.fails(5, "cluster upgrade --yes", "every node");
         fleet.running.remove(name).unwrap().end();
         fleet.serve(name, "");
         fleet.await_health();
     }
     fleet.fails(5, "log create b", "cluster upgrade");
-    fleet.run("cluster upgrade");
-    fleet.run("cluster upgrade");
+    fleet.run("cluster upgrade --yes");
+    fleet.run("cluster upgrade --yes");
     fleet.run("log create b --replicas 1");
     fleet.join("n4", "");
     fleet.change("member replace n1 n4");

@@ -86,7 +86,7 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
     {
         let wrong = third(args);
         await_reason(&nodes, &format!("n3 refuses this node: wrong_cluster: {reason}"));
-        for verb in ["append a", "log trim a --before 0"] {
+        for verb in ["append a", "log trim a --before 0 --yes"] {
             let refused =
                 feed(&mut nodes.client(current(), &format!("{verb} --endpoints {n3}")), b"lost\n");
             assert!(

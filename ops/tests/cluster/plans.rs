@@ -17,8 +17,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     let fleet = Fleet::start(1, "--logs a");
     fleet.run("append a --count 100 --size 1000");
     let alter = "log alter a --dry-run --retain";
-    assert_says(&fleet, &format!("{alter}-size 10"), "delete about 99 of the 100 records now");
-    assert_says(&fleet, &format!("{alter}-size 10"), "only 10 bytes");
+    assert_says(&fleet, &format!("{alter}-size 10B"), "delete about 99 of the 100 records now");
     assert_says(&fleet, &format!("{alter}-size 10GB"), "delete none of the 100");
     assert_says(&fleet, &format!("{alter}-for 1h"), "delete up to 100 of the 100");
     assert_says(&fleet, "log delete a --dry-run", "delete up to 100 records");
@@ -79,7 +78,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         (2, "user password bob", "several lines"),
         (5, "unpin n1 --node n1", "in use"),
         (5, "cluster set --heal-after 1h --archive /dev/null/x", "cannot use the archive"),
-        (5, "cluster set --heal-after 1h --archive-grace 1h", "no archive"),
+        (5, "cluster set --heal-after 1h --archive-grace 1h --yes", "no archive"),
     ];
     for (code, args, words) in refused {
         for args in [&format!("{args} --dry-run"), args] {
@@ -88,7 +87,7 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     }
     assert_says(&fleet, "cluster show", "heal-after: off");
     for flag in ["--dry-run", ""] {
-        let documents = fleet.run(&format!("{set} -o json {flag}"));
+        let documents = fleet.run(&format!("{set} -o json --yes {flag}"));
         assert_eq!(documents.matches("ringwood.change/v1").count(), 3);
     }
     assert_says(&fleet, "cluster show", "archive-grace: 1h");
@@ -110,6 +109,49 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     assert_eq!(firsts(), ["3", "1"]);
     fleet.feed("append t-1", "new\n");
     fleet.fails(5, "topic trim t --before-time 1h --yes", "has no timestamp");
+}
+
+#[test]
+fn without_a_terminal_only_changes_that_delete_or_are_final_need_confirmation() {
+    let fleet = Fleet::start(1, "--logs a");
+    fleet.run("topic create t -c retention.ms=7d");
+    fleet.feed("append a", "kept\n");
+    fleet.run("backup create b");
+    fleet.run("backup create b");
+    for args in [
+        "log alter a --retain-for 1s",
+        "log alter a --retain-size 1KB",
+        "log alter a --compact",
+        "log trim a --before 1",
+        "log accept-loss a",
+        "topic alter t -c retention.ms=7",
+        "topic alter t -c cleanup.policy=compact",
+        "topic alter t -p 2",
+        "backup prune b --keep 1",
+        "cluster set --shards 3",
+        "cluster upgrade",
+    ] {
+        fleet.fails(5, args, "add --yes");
+    }
+    assert_eq!(fleet.run("read a"), "kept\n");
+    assert_eq!(fleet.run("backup list b").lines().count(), 2);
+    fleet.run("log alter a --retain-for off --max-record-size 2MiB");
+    fleet.run("topic alter t -c retention.ms=-1 -c max.message.bytes=2MiB");
+    fleet.run("cluster set --heal-after 1h");
+}
+
+#[test]
+fn a_change_of_limits_stays_open_while_a_majority_of_the_log_has_not_confirmed_it() {
+    let mut fleet = Fleet::start(3, "--logs a --shards 1");
+    fleet.change("log create single --replicas 1 --retain-for 1h");
+    fleet.await_health();
+    fleet.kill(&fleet.leader_of("single"));
+    fleet.change("log alter a --retain-for 1h");
+    fleet.fails(
+        6,
+        "log alter single --retain-for off --timeout 60s",
+        "can run single under the old limits",
+    );
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
         await_growth(&segment(1), 1);
         await_growth(&segment(1), 18_800 * 1024 - size_of(&segment(0)));
     }
-    dev.run("log trim log-0 --before 17000");
+    dev.run("log trim log-0 --before 17000 --yes");
     dev.await_status(0);
     let await_deletion = |name: &str, number: u32| {
         let path = home.path().join(format!("{name}/log-1/segment-{number:08}"));
@@ -210,7 +210,7 @@ fn a_trimmed_logs_missing_first_segment_is_rebuilt() {
     repair_first(destroy_snapshot);
     serve_while(&dev, &node, || {});
     // Once no peer has the snapshot, the repair fails, but the node still starts.
-    dev.run("log trim log-0 --before 41000");
+    dev.run("log trim log-0 --before 41000 --yes");
     for (donor, ..) in dev.nodes.iter().filter(|(other, ..)| other != name) {
         await_deletion(donor, 1);
     }

@@ -87,7 +87,7 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     flip(&fleet.dir("n1").join("log-1/segment-00000000"), 1 << 20);
     fleet.fails(5, recover, "replicas are damaged");
     let plan = fleet.run(&format!("{recover} --accept-damage --dry-run"));
-    for text in ["set aside on n2", "segment-00000000", "the start: b, c;"] {
+    for text in ["set aside on n2", "segment-00000000", "ringwood log alter c --compact\n"] {
         assert!(plan.contains(text), "{plan}");
     }
 
@@ -95,11 +95,8 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     let donor = &fleet.addresses["n2"];
     fleet.run(&format!("verify n1 --repair-from {donor}"));
     fleet.running.clear();
-    fleet.fails(5, &format!("{recover} --lift-limits d"), "no log named d");
-    let plan = fleet.run(&format!("{recover} --lift-limits b,c"));
-    for text in ["the start: none", "--retain-for"] {
-        assert!(plan.contains(text), "{plan}");
-    }
+    let plan = fleet.run(recover);
+    assert!(plan.contains("ringwood log alter b --retain-for 1h\n"), "{plan}");
     fleet.serve("n1", "");
     fleet.serve("n2", "");
     fleet.await_health();
@@ -108,7 +105,7 @@ fn a_recovery_does_not_delete_records_that_the_survivors_hold() {
     fleet.run(&format!("log create {}", lost.split_once('\'').unwrap().0));
     assert_eq!(fleet.column("topic describe t", "partitions", "leader").len(), 8);
     fleet.running.clear();
-    assert!(fleet.run("recover n1 --dry-run").contains("the start: none"));
+    assert!(!fleet.run("recover n1 --dry-run").contains("log alter"));
 }
 
 /// Replaces a stopped node's directory with the first state that it has set aside, as the manual says.
@@ -197,8 +194,6 @@ fn another_history_stops_when_one_of_its_nodes_is_reached() {
     for name in ["n2", "n3", "n4"] {
         assert_eq!(fleet.running.get_mut(name).unwrap().await_exit(), Some(5));
     }
-
-    fleet.fails(5, "recover n5 --keep n2,n3,n4 --lift-limits a --yes", "if they started first");
 }
 
 #[test]
@@ -224,7 +219,7 @@ fn a_kept_node_that_starts_first_does_not_apply_a_lifted_limit() {
         fleet.feed(&format!("append {log}"), "kept\n");
     }
     fleet.running.clear();
-    fleet.run("recover n1 --keep n2 --yes --lift-limits b,c");
+    fleet.run("recover n1 --keep n2 --yes");
     fleet.serve("n2", "");
     fleet.await_alarm("wait until this node has read the catalog");
     // Retention is checked once a second.
@@ -232,6 +227,29 @@ fn a_kept_node_that_starts_first_does_not_apply_a_lifted_limit() {
     fleet.serve("n1", "");
     fleet.await_health();
     assert_eq!([fleet.run("read b"), fleet.run("read c")], ["kept\n"; 2]);
+}
+
+#[test]
+fn a_recovery_lifts_all_limits_and_prints_the_commands_that_set_them_again() {
+    let mut fleet = Fleet::start(1, "--logs a");
+    fleet.run("log create b --retain-for 90min --retain-size 1GB");
+    fleet.run("topic create t -p 2 -c retention.ms=6min -c cleanup.policy=compact,delete");
+    let limits =
+        |fleet: &Fleet| ["retention", "compaction"].map(|it| fleet.column("log list", "logs", it));
+    let before = limits(&fleet);
+    fleet.running.clear();
+    let plan = fleet.run("recover n1 --yes");
+    fleet.serve("n1", "");
+    fleet.await_health();
+    assert!(!fleet.run("log list").contains("compacted"));
+    assert_eq!(fleet.json("topic describe t")["settings"], serde_json::json!({}));
+
+    let commands = Vec::from_iter(plan.lines().filter_map(|it| it.strip_prefix("  ringwood ")));
+    assert_eq!(commands.len(), 2, "{plan}");
+    for command in commands {
+        fleet.change(command);
+    }
+    assert_eq!(limits(&fleet), before);
 }
 
 #[test]
@@ -252,7 +270,7 @@ fn a_cluster_grows_without_a_log_that_has_lost_a_block() {
     fleet.change("member add n2 n3");
     assert_eq!(fleet.members("replicas"), [2, 1, 1]);
     fleet.fails(5, "log alter a --replicas 3 --yes", cause);
-    fleet.run("log trim a --before 4000");
+    fleet.run("log trim a --before 4000 --yes");
     fleet.await_alarm("reads do not need these blocks");
 }
 

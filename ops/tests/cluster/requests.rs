@@ -115,7 +115,7 @@ async fn late_requests_have_no_effect(client: &str, other_count: usize) {
     // These commands are killed before any node executes them.
     let interrupted = [
         "log delete abandoned --yes",
-        "log alter altered --retain-size 1MiB",
+        "log alter altered --retain-size 1MiB --yes",
         "node drain n2 --yes",
     ];
     let interrupted = interrupted.map(|args| {

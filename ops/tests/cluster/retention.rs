@@ -58,7 +58,7 @@ fn a_node_that_was_down_catches_up_with_a_trimmed_log() {
     };
     eventually("segments are written", || segments(2) == [true; 2]);
     let kept = fleet.run("read t-0 --from 70");
-    fleet.run("log trim t-0 --before 70");
+    fleet.run("log trim t-0 --before 70 --yes");
     eventually("the first segment is deleted", || segments(0) == [false; 2]);
 
     // The records that n3 needs next are trimmed everywhere.
@@ -104,7 +104,7 @@ fn trimming_frees_a_full_disk_whose_logs_have_one_segment_each() {
         for (position, log) in logs.into_iter().enumerate() {
             let end = log_field(&fleet, position, "end_offset").unwrap();
             if log_field(&fleet, position, "first_offset") != Some(end) {
-                fleet.run(&format!("log trim {log} --before {end}"));
+                fleet.run(&format!("log trim {log} --before {end} --yes"));
             }
         }
         (1..=4).all(|group| segment_count(&dir, group) == 0)

@@ -42,14 +42,14 @@ fn sizes_follow_appends_trims_and_compaction() {
     fleet.run("append a --count 4000 --size 1KiB");
     await_size(&fleet, "a", 4_096_000);
     await_size(&fleet, "empty", 0);
-    fleet.run("log trim a --before 1000");
+    fleet.run("log trim a --before 1000 --yes");
     await_size(&fleet, "a", 3_072_000);
     // After a restart, the size comes from the segments.
     fleet.signal("n1", Signal::TERM);
     fleet.running.get_mut("n1").unwrap().await_exit();
     fleet.serve("n1", "");
     await_size(&fleet, "a", 3_072_000);
-    fleet.run("log trim a --before 2500");
+    fleet.run("log trim a --before 2500 --yes");
     await_size(&fleet, "a", 1_536_000);
     for args in ["status", "log list", "log describe a", "log delete a --dry-run"] {
         eventually(args, || fleet.run(args).contains("MiB"));

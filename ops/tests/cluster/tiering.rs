@@ -202,7 +202,7 @@ fn records_in_s3_outlast_an_outage_and_a_replacement_until_they_expire() {
     );
     assert!(fleet.run("log list").contains("0B local, 6"), "{}", fleet.run("log list"));
 
-    fleet.run("log alter a --retain-size 1KB --retain-for 1s");
+    fleet.run("log alter a --retain-size 1KB --retain-for 1s --yes");
     eventually("the objects expire", || objects(&s3, "").is_empty());
     assert_eq!(fleet.json("log describe a")["first_offset"], "7");
 }
@@ -248,7 +248,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.fails(5, "cluster set --archive /dev/null/x", "n1 cannot use the archive");
     eventually("the probe passes", || fleet.succeeds(&set));
     fleet.run(&format!("log alter a b {TIERED}"));
-    fleet.fails(5, "log alter a --compact", "both tiered and compacted");
+    fleet.fails(5, "log alter a --compact --yes", "both tiered and compacted");
     fleet.fails(5, &format!("{set}other"), "is uploading");
     let archive_line = |fleet: &Fleet, log: &str, line: &str| {
         fleet.feed(&format!("append {log} --timestamp {line}h"), &format!("{line}\n"));
@@ -293,7 +293,7 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     std::fs::rename(fleet.dir("copy"), fleet.dir("n1")).unwrap();
     fleet.serve("n1", "");
     fleet.feed("append a", "other\n");
-    fleet.run("log trim a --before 1");
+    fleet.run("log trim a --before 1 --yes");
     fleet.run("log delete b --yes");
     fleet.await_alarm("another copy of this cluster");
     assert_eq!(objects(&archive, "."), own);

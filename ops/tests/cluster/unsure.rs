@@ -106,7 +106,7 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     let home = tempdir();
     let (dev, dirs) = killed_without_last(home.path(), 2);
     let mut served: Vec<_> = dirs[..2].iter().map(|dir| Served::start(dir)).collect();
-    let early = format!("log accept-loss {}", stuck_log(&dev));
+    let early = format!("log accept-loss {} --yes", stuck_log(&dev));
     dev.fails(5, &early, "node-3 is unreachable");
 
     served.push(Served::start(&dirs[2]));
@@ -114,7 +114,7 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     std::thread::sleep(Duration::from_secs(1));
     let log = stuck_log(&dev);
     dev.fails(7, &format!("append {log} --count 1 --timeout 1s"), "");
-    let text = dev.run(&format!("log accept-loss {log}"));
+    let text = dev.run(&format!("log accept-loss {log} --yes"));
     assert!(text.starts_with(&format!("{log} goes on at ")), "{text}");
     let stored = |dir: &PathBuf| Catalog::decode(&std::fs::read(dir.join("catalog")).ok()?);
     eventually("the log has an epoch that starts at its end", || {
@@ -126,9 +126,9 @@ fn accept_loss_resumes_logs_with_an_unsure_majority() {
     eventually("an unsure node has set its state aside", || {
         dirs.iter().any(|it| it.join("set-aside").exists())
     });
-    dev.run("log accept-loss --all");
+    dev.run("log accept-loss --all --yes");
     dev.await_status(0);
-    let again = dev.run("log accept-loss --all");
+    let again = dev.run("log accept-loss --all --yes");
     assert!(again.starts_with("nothing to accept: "));
     for log in LOGS {
         assert!(dev.run(&format!("read {log}")) == lines(log));

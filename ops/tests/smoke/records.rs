@@ -54,7 +54,7 @@ fn a_lease_has_one_holder_whose_token_fences_the_former_one() {
 fn a_trim_and_retention_remove_the_oldest_records() {
     let fleet = start(1, "");
     fleet.feed("append a", "0\n1\n2\n");
-    fleet.run("log trim a --before 2");
+    fleet.run("log trim a --before 2 --yes");
     assert_eq!(fleet.run("read a"), "2\n");
     fleet.change("log alter a --retain-for 1s");
     fleet.await_records("a", "");

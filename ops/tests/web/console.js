@@ -125,7 +125,7 @@ await withPage(
     await page.press("#text", "Enter");
     await shows(64, 40);
 
-    ringwood("log trim orders-1 --before 5");
+    ringwood("log trim orders-1 --before 5 --yes");
     await page.fill("#offset", "2");
     await page.press("#offset", "Enter");
     await shows(5, 29);

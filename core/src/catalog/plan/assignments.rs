@@ -6,7 +6,7 @@ use super::Planner;
 use crate::catalog::change::listed;
 use crate::catalog::entry::Moves;
 use crate::catalog::place::Placer;
-use crate::catalog::{Check, Edit, Refusal};
+use crate::catalog::{Check, Edit, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
 use crate::topology::Level;
@@ -80,6 +80,10 @@ impl Planner<'_> {
             placer.set(group, &voters);
             logs.push((group, roster.positions(nodes)));
         }
+        // A cancellation only returns to the earlier count.
+        let assigned = assignments.iter().filter(|(_, nodes)| !nodes.is_empty());
+        let counts = assigned.map(|(name, nodes)| (name, Some(placer.replica_count(nodes.len()))));
+        self.check_in_sync(counts, &SettingChanges::new())?;
         self.plan.summary = format!("reassign {}", listed(assignments.keys()));
         let moves = self.join_reassignments(&placer, groups)?;
         Ok(Edit::Reassign { moves, logs })

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Planner;
-use super::topics::{TopicChange, is_for_topic};
+use super::topics::is_for_topic;
 use crate::catalog::archive::StorageChange;
 use crate::catalog::change::{counted, listed};
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
@@ -57,6 +57,11 @@ impl Planner<'_> {
         };
         let count = replicas.unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
         self.check_replica_count(count, &placer)?;
+        let wanted = replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
+        // A backup is restored with the settings that it has.
+        if options.storage.restoring.is_none() {
+            self.check_in_sync(names.iter().map(|name| (name, Some(wanted))), changes)?;
+        }
         let nodes = self.roster();
         let (mut logs, mut used, mut placed) = (Vec::new(), BTreeSet::new(), Vec::new());
         let group = self.catalog.topology.next_group;
@@ -89,7 +94,6 @@ impl Planner<'_> {
         for node in used {
             self.warn_if_nearly_full(node, placer.incoming(node));
         }
-        let wanted = replicas.unwrap_or(REPLICA_COUNT_DEFAULT);
         if count < wanted {
             self.step(format!("grow to {wanted} replicas when the cluster has {wanted} members"));
         }
@@ -298,9 +302,9 @@ impl Planner<'_> {
     ) -> Result<Edit, Refusal> {
         let groups = self.find_logs(names)?;
         self.plan.summary = format!("alter {}", listed(names));
-        let TopicChange { options, recorded } =
-            self.change_topic(names, &groups, *options, changes);
-        let options = &options;
+        self.check_partition_limits(&groups, options, changes)?;
+        self.check_in_sync(names.iter().map(|name| (name, options.replicas)), changes)?;
+        let recorded = self.recorded_partition(names, &groups, options, changes);
         let settings = self.settings_change(names, changes)?;
         let granularity = self.granularity_change(options)?;
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));

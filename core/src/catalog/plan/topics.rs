@@ -1,22 +1,15 @@
-//! Keeps the partitions of a [recorded topic](crate::catalog::topics) alike.
+//! Keeps the partitions of a [recorded topic](crate::catalog::topics) alike, and its settings true.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Planner;
 use crate::catalog::change::listed;
 use crate::catalog::count::REPLICA_COUNT_DEFAULT;
+use crate::catalog::settings::{self, Settings, in_sync_warning};
 use crate::catalog::topics::{Topic, topic_of_first};
 use crate::catalog::{Check, LogOptions, Refusal, SettingChanges};
 use crate::id::GroupId;
-use crate::topology::{Level, Log, topic_of};
-
-/// What a change to existing logs does to their topic.
-pub(super) struct TopicChange {
-    /// The options of the change, with those that align the partitions.
-    pub(super) options: LogOptions,
-    /// The first partition, if its new settings are recorded as the topic's.
-    pub(super) recorded: Option<GroupId>,
-}
+use crate::topology::{Level, Log, partition_of, topic_of};
 
 /// Whether a change is meant for a whole topic. Tools before 0.1.7 show that only by giving it settings.
 pub(super) fn is_for_topic(options: &LogOptions, changes: &SettingChanges) -> bool {
@@ -63,8 +56,7 @@ impl Planner<'_> {
             let model = topic.model();
             if first.is_some_and(|first| !LogOptions::default().aligns(&model, &[first])) {
                 self.plan.warnings.push(format!(
-                    "{name}-0 has other settings than its topic was given; 'ringwood topic alter {name}' \
-                     gives all partitions those of {name}-0"
+                    "{name}-0 has other settings than its topic was given; see 'ringwood topic describe {name}'"
                 ));
             }
             let inherited = options.following(&model, &[&Log::default()]);
@@ -138,42 +130,95 @@ impl Planner<'_> {
         options.replicas(count).spare(model.has_spare)
     }
 
-    /// Extends a change to a topic, so that the partitions which differ get the settings of the first.
+    /// The first partition, if this change to existing logs records its settings as the topic's.
     ///
-    /// Logs without a record may be unrelated, and one's limit must not delete another's records. If they differ,
-    /// they become a topic only through `follows_first`, which a tool sets once its user has seen the plan.
-    pub(super) fn change_topic(
-        &mut self,
+    /// Logs without a record may be unrelated, so they become a topic only if the change leaves them alike.
+    pub(super) fn recorded_partition(
+        &self,
         names: &[String],
         groups: &BTreeSet<GroupId>,
-        options: LogOptions,
+        options: &LogOptions,
         changes: &SettingChanges,
-    ) -> TopicChange {
+    ) -> Option<GroupId> {
         let catalog = self.catalog;
         let logs = Vec::from_iter(groups.iter().map(|it| &*catalog.topology.logs[it]));
-        let named_first = groups.iter().zip(&logs).find(|it| Some(&it.1.name) == names.first());
-        let Some((&first_group, &first)) = named_first else {
-            return TopicChange { options, recorded: None };
-        };
-        let topic = topic_of_first(&first.name);
-        let is_recorded = topic.is_some_and(|it| catalog.topics.contains_key(it));
-        let differing = logs.iter().copied().filter(|it| !options.aligns(first, &[it]));
-        let differing = Vec::from_iter(differing);
+        let (&group, &first) =
+            groups.iter().zip(&logs).find(|(_, log)| Some(&log.name) == names.first())?;
+        let is_recorded = catalog.topics.contains_key(topic_of_first(&first.name)?);
 
         // `restore-log` creates the partitions first, and gives them their settings later.
-        let is_restoring = logs.iter().any(|it| it.restoring.is_some());
         let ends_restore = options.storage.restoring == Some(0);
-        let aligns = !is_restoring && (options.follows_first || options.is_topic && is_recorded);
-        let records = aligns
-            || is_for_topic(&options, changes) && (is_recorded || differing.is_empty())
+        let records = is_for_topic(options, changes)
+            && (is_recorded || options.aligns(first, &logs))
             || ends_restore && is_recorded;
-        let can_record = topic.is_some() && catalog.topology.level >= Level::V6;
-        let recorded = (records && can_record).then_some(first_group);
-        if !aligns || differing.is_empty() {
-            return TopicChange { options, recorded };
+        (records && catalog.topology.level >= Level::V6).then_some(group)
+    }
+
+    /// Refuses retention or compaction for single partitions. Clients see only the topic's, and would trust those.
+    pub(super) fn check_partition_limits(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        options: &LogOptions,
+        changes: &SettingChanges,
+    ) -> Result<(), Refusal> {
+        if is_for_topic(options, changes) || !options.changes_limits() {
+            return Ok(());
         }
-        let names = listed(differing.iter().map(|it| &it.name));
-        self.step(format!("give {names} the settings of {}", first.name));
-        TopicChange { options: options.following(first, &differing), recorded }
+        for group in groups {
+            let log = &self.catalog.topology.logs[group];
+            if log.restoring.is_none()
+                && let Some(topic) = self.catalog.recorded_topic_of(&log.name)
+            {
+                let reason = format!(
+                    "{} is a partition, and has the retention and compaction of topic {topic}",
+                    log.name
+                );
+                let fix = format!(
+                    "use 'ringwood topic alter {topic} -c NAME=VALUE', or 'ringwood log trim' to delete records of one partition"
+                );
+                return Err(Refusal::new(Check::Invalid, reason, fix));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a change after which a partition would acknowledge with fewer copies than its topic's
+    /// `min.insync.replicas`. Each of `logs` has its new number of replicas, or `None` if that stays.
+    ///
+    /// Earlier releases stored any value, so a change passes if it leaves both numbers as they are.
+    pub(super) fn check_in_sync<'n>(
+        &self,
+        logs: impl IntoIterator<Item = (&'n String, Option<usize>)>,
+        changes: &SettingChanges,
+    ) -> Result<(), Refusal> {
+        let catalog = self.catalog;
+        let existing = BTreeMap::from_iter(catalog.wanted_counts().map(|(group, count)| {
+            let log = &catalog.topology.logs[&group];
+            (log.name.as_str(), (&log.settings, count))
+        }));
+        let unset = Settings::new();
+        for (name, new_count) in logs {
+            let Some((topic, _)) = partition_of(name) else {
+                continue;
+            };
+            let first = existing.get(&*format!("{topic}-0"));
+            let old = first.map_or(&unset, |(settings, _)| settings);
+            let old_count = existing.get(name.as_str()).or(first).map(|(_, count)| *count);
+            let Some(count) = new_count.or(old_count) else {
+                continue;
+            };
+            let before = old_count.and_then(|count| in_sync_warning(old, count));
+            let after = in_sync_warning(&settings::changed(old.clone(), changes), count);
+            if after != before
+                && let Some(reason) = after
+            {
+                let fix = format!(
+                    "set min.insync.replicas to at most {}, or choose a replication factor whose majority is large enough",
+                    count / 2 + 1
+                );
+                return Err(Refusal::new(Check::Invalid, reason, fix));
+            }
+        }
+        Ok(())
     }
 }

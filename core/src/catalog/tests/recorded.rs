@@ -51,6 +51,19 @@ impl Logs {
         self.change(&Change::AlterLogs(names("t-", numbers), options));
     }
 
+    /// Gives one partition limits of its own, as release 0.1.7 allowed.
+    fn set_apart(&mut self, number: u64, options: LogOptions) {
+        let topics = std::mem::take(&mut self.0.topics);
+        self.alter([number], options);
+        self.0.topics = topics;
+    }
+
+    #[track_caller]
+    fn assert_refuses(&self, change: &Change, words: &str) {
+        let refusal = self.0.plan(change, &Health::default()).unwrap_err();
+        assert!(refusal.reason.contains(words), "{refusal}");
+    }
+
     fn delete(&mut self, numbers: impl IntoIterator<Item = u64>) {
         self.change(&Change::DeleteLogs(names("t-", numbers)));
     }
@@ -87,7 +100,7 @@ fn logs_with_numbered_names_never_take_each_others_settings() {
 fn a_recreated_partition_gets_what_its_topic_was_given_and_not_what_a_neighbour_was() {
     for (altered, recreated) in [(1, 0), (0, 1), (1, 2)] {
         let mut logs = Logs::with_topic(Level::V6, 3);
-        logs.alter([altered], keep(HOUR));
+        logs.set_apart(altered, keep(HOUR));
         let plan = logs.recreate(recreated);
         assert_eq!(logs.age_limits([recreated]), [Some(DAY)]);
         assert_eq!(logs.log(0).settings["flush.ms"], "5");
@@ -122,17 +135,101 @@ fn a_new_topic_takes_nothing_from_an_earlier_one_of_its_name() {
 }
 
 #[test]
-fn a_change_to_a_topic_aligns_its_partitions_and_is_recorded() {
-    let mut logs = Logs::with_topic(Level::V6, 2);
-    logs.alter([1], keep(HOUR));
-    logs.alter(0..2, LogOptions::default().retain_size(Some(1 << 30)).for_topic());
+fn a_change_to_a_topic_sets_only_what_it_names_and_is_recorded() {
+    let mut logs = Logs::with_topic(Level::V6, 3);
+    logs.set_apart(0, keep(HOUR));
+    logs.alter(0..3, LogOptions::default().retain_size(Some(1 << 30)).for_topic());
+    assert_eq!(logs.age_limits([0, 1, 2]), [Some(HOUR), Some(DAY), Some(DAY)]);
+
+    logs.alter(0..3, keep(2 * DAY).for_topic());
     logs.recreate(0);
-    let expected = Retention { seconds: Some(DAY), bytes: Some(1 << 30) };
-    assert_eq!([0, 1].map(|it| logs.log(it).retention), [Some(expected); 2]);
+    let expected = Retention { seconds: Some(2 * DAY), bytes: Some(1 << 30) };
+    assert_eq!([0, 1, 2].map(|it| logs.log(it).retention), [Some(expected); 3]);
 }
 
 #[test]
-fn logs_that_differ_become_a_topic_only_if_the_operator_aligns_them() {
+fn a_partition_takes_no_retention_or_compaction_of_its_own() {
+    let mut logs = Logs::with_topic(Level::V6, 2);
+    let unset = LogOptions::default();
+    for options in [keep(HOUR), unset.retain_size(None), unset.compact(true)] {
+        logs.assert_refuses(&Change::AlterLogs(names("t-", [1]), options), "of topic t");
+    }
+    logs.alter([1], unset.max_record_size(Some(2 << 20)));
+    // This log is no partition.
+    logs.create([2024]);
+    logs.alter([2024], keep(HOUR));
+}
+
+#[test]
+fn only_limits_that_are_set_can_delete() {
+    let unset = LogOptions::default();
+    let harmless =
+        [unset.retain_for(None).retain_size(None), unset.compact(false), unset.tier(true)];
+    assert!(!harmless.iter().any(LogOptions::can_delete));
+    let deleting = [
+        keep(DAY),
+        unset.retain_size(Some(1)),
+        unset.compact(true),
+        unset.min_compaction_lag(None),
+    ];
+    assert!(deleting.iter().all(LogOptions::can_delete));
+}
+
+fn in_sync(count: usize) -> SettingChanges {
+    [("min.insync.replicas".to_owned(), Some(count.to_string()))].into()
+}
+
+#[test]
+fn no_change_makes_a_topic_promise_more_copies_than_a_majority() {
+    let mut logs = Logs::at(Level::V6);
+    let (topic, cause) = (LogOptions::default().for_topic(), "is not honoured");
+    let create = |options| Change::CreateLogs(names("t-", 0..2), options);
+    let alter = |options| Change::AlterLogs(names("t-", 0..2), options);
+    logs.assert_refuses(&create(topic).with_settings(in_sync(3)), cause);
+    logs.assert_refuses(&create(topic).with_settings(in_sync(9)), cause);
+
+    // The value is capped at the number of replicas.
+    logs.change(&create(topic.replicas(1)).with_settings(in_sync(3)));
+    let three = LogOptions::default().replicas(3);
+    logs.assert_refuses(&alter(topic.replicas(3)), cause);
+    logs.assert_refuses(&Change::AlterLogs(names("t-", [1]), three), cause);
+    logs.assert_refuses(&Change::CreateLogs(names("t-", [2]), three), cause);
+    let nodes = Vec::from_iter(logs.0.topology.nodes.keys().copied());
+    logs.assert_refuses(&Change::Reassign([("t-1".into(), nodes)].into()), cause);
+    logs.change(&alter(topic.replicas(3)).with_settings(in_sync(2)));
+    logs.assert_refuses(&alter(topic).with_settings(in_sync(3)), cause);
+}
+
+#[test]
+fn a_stored_promise_of_more_copies_blocks_no_restore_repair_or_other_change() {
+    let mut logs = Logs::at(Level::V6);
+    let topic = LogOptions::default().for_topic();
+    let restore = Change::CreateLogs(names("t-", 0..2), topic.restoring(Some(1)));
+    logs.change(&restore.with_settings(in_sync(3)));
+    logs.alter(0..2, keep(DAY));
+    logs.alter(0..2, LogOptions::default().restoring(None));
+    logs.recreate(1);
+    logs.recreate(0);
+    logs.change(&Change::AlterLogs(names("t-", 0..2), topic).with_settings(text()));
+    assert_eq!(logs.log(0).settings["min.insync.replicas"], "3");
+}
+
+#[test]
+fn lifted_limits_are_reported_and_not_inherited() {
+    let mut logs = Logs::with_topic(Level::V6, 2);
+    logs.create([7, 8]);
+    logs.alter([7], LogOptions::default().compact(true));
+    let lifted = logs.0.lift_limits();
+    let lifted =
+        lifted.iter().map(|it| (it.topic.as_deref(), it.retention.seconds, it.was_compacted));
+    let partition = (Some("t"), Some(DAY), false);
+    assert_eq!(Vec::from_iter(lifted), [partition, partition, (None, None, true)]);
+    logs.recreate(1);
+    assert_eq!(logs.0.lift_limits(), []);
+}
+
+#[test]
+fn logs_that_differ_become_a_topic_only_if_a_change_makes_them_alike() {
     let mut logs = Logs::at(Level::V6);
     logs.create(0..2);
     logs.alter([0], keep(HOUR));
@@ -142,19 +239,9 @@ fn logs_that_differ_become_a_topic_only_if_the_operator_aligns_them() {
         logs.recreate(1);
         assert_eq!(logs.age_limits([1]), [None]);
     }
-    logs.alter(0..2, LogOptions::default().follow_first());
+    logs.alter(0..2, keep(HOUR).for_topic());
     logs.recreate(0);
     assert_eq!(logs.age_limits([0, 1]), [Some(HOUR); 2]);
-}
-
-#[test]
-fn a_client_that_makes_logs_alike_makes_them_a_topic() {
-    let mut logs = Logs::at(Level::V6);
-    logs.create(0..2);
-    logs.alter([0], keep(HOUR));
-    logs.alter(0..2, keep(DAY).for_topic());
-    logs.recreate(0);
-    assert_eq!(logs.age_limits([0, 1]), [Some(DAY); 2]);
 }
 
 #[test]

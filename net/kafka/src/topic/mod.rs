@@ -124,7 +124,7 @@ impl Topic<'_> {
             let others = self.partitions.iter().filter(|it| !is_same(it, self.partitions[0]));
             let names = Vec::from_iter(others.map(|it| &*it.name)).join(", ");
             (!names.is_empty()).then(|| format!(
-                "the {what} of {names} is not the topic's; 'ringwood topic alter {}' corrects that", self.name
+                "the {what} of {names} is not the topic's; to give all partitions one value, set it with 'ringwood topic alter {} -c NAME=VALUE'", self.name
             ))
         };
         tests.into_iter().filter_map(warning).collect()

@@ -58,9 +58,7 @@ impl Planner {
         }
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn default_replicas(self) -> usize {
+    pub(crate) fn default_replicas(self) -> usize {
         self.node_count.min(FAULT_TOLERANT_COUNT)
     }
 
@@ -123,11 +121,13 @@ impl Planner {
             let cause = "a name of this length needs `ringwood cluster upgrade`";
             return Err(Error::new(Code::InvalidTopicException, cause));
         }
-        let change = Change::CreateLogs(logs, options(&none, settings, replicas));
+        let change = Change::CreateLogs(logs, options(&none, settings, &[], replicas));
         Ok(self.with_settings(change, &none, settings))
     }
 
     /// Changes the settings of the topic with these logs, and their replicas if a count is given.
+    ///
+    /// `old` describes only the first log. If the others differ, `named` has the edits that must reach them too.
     #[must_use]
     pub fn alter(
         self,
@@ -135,8 +135,9 @@ impl Planner {
         replicas: Option<Replicas>,
         old: &Settings,
         new: &Settings,
+        named: &[Edit],
     ) -> Change {
-        let change = Change::AlterLogs(logs, options(old, new, replicas));
+        let change = Change::AlterLogs(logs, options(old, new, named, replicas));
         self.with_settings(change, old, new)
     }
 
@@ -151,7 +152,7 @@ impl Planner {
     ) -> Result<Change, Error> {
         // If the first will grow with the cluster, the new partitions must do so too.
         let replicas = (wanted <= Some(voters.count)).then_some(voters);
-        let options = options(&Settings::new(), settings, replicas).spare(voters.has_spare);
+        let options = options(&Settings::new(), settings, &[], replicas).spare(voters.has_spare);
         // A `max.message.bytes` that release 0.1.2 has stored is no limit of the log.
         let options = options.max_record_size(record_size_max);
         Ok(Change::CreateLogs(new_logs(topic, partitions)?, options))
@@ -168,8 +169,13 @@ impl Planner {
     }
 }
 
-fn options(old: &Settings, new: &Settings, replicas: Option<Replicas>) -> LogOptions {
-    let options = settings::log_options(old, new).for_topic();
+fn options(
+    old: &Settings,
+    new: &Settings,
+    named: &[Edit],
+    replicas: Option<Replicas>,
+) -> LogOptions {
+    let options = settings::log_options(old, new, named).for_topic();
     replicas.map_or(options, |it| options.replicas(it.count).spare(it.has_spare))
 }
 
@@ -202,7 +208,7 @@ mod tests {
         max.compaction.lag.ms 1 9223372036854775807
         min.cleanable.dirty.ratio 0.0 0.00012345678 0.5 1.0
         max.message.bytes 0 1000 1048576 1048588 2000000
-        min.insync.replicas 1 2 9
+        min.insync.replicas 1 2
         segment.bytes 14 1073741824
         segment.ms 1 9223372036854775807";
 
@@ -250,10 +256,10 @@ mod tests {
             assert_eq!(limits(&catalog), (seconds, Some(3_000_000)), "{declared:?}");
 
             let reset = settings::defaults::only(&declared);
-            apply(&mut catalog, &planner.alter(vec!["t-0".into()], None, &declared, &reset));
+            apply(&mut catalog, &planner.alter(vec!["t-0".into()], None, &declared, &reset, &[]));
             assert_eq!(limits(&catalog), (Some(61), Some(3_000_000)), "{declared:?}");
 
-            let unlimited = LogOptions::default().retain_for(None);
+            let unlimited = LogOptions::default().retain_for(None).for_topic();
             apply(&mut catalog, &Change::AlterLogs(vec!["t-0".into()], unlimited));
             assert_eq!(settings::of(&catalog.topology().logs[&GroupId(1)])["retention.ms"], "-1");
         }
@@ -277,7 +283,7 @@ mod tests {
                 let new = planner.edit(planner.new_settings(), &edits).unwrap();
                 let change = match &old {
                     None => planner.create("t", 1, None, &new).unwrap(),
-                    Some(old) => planner.alter(vec!["t-0".into()], None, old, &new),
+                    Some(old) => planner.alter(vec!["t-0".into()], None, old, &new, &[]),
                 };
                 apply(&mut catalog, &change);
                 let read = settings::of(&catalog.topology().logs[&GroupId(1)]);

@@ -46,10 +46,8 @@ pub async fn open(
         }
     });
     for folder in folders {
-        let mut notes = Vec::new();
-        let logs = describe(root, &folder, wanted.name, &mut notes).await?;
+        let logs = describe(root, &folder, wanted.name).await?;
         if !logs.is_empty() {
-            warnings.append(&mut notes);
             found.push((folder, logs));
         }
     }
@@ -80,7 +78,6 @@ async fn describe(
     root: &Store,
     folder: &str,
     name: &str,
-    warnings: &mut Vec<String>,
 ) -> Result<Vec<(GroupId, Description)>, Failure> {
     let names = root.list(&format!("{folder}/names")).await?;
     let groups = BTreeSet::from_iter(names.iter().filter_map(|it| it.parse().ok().map(GroupId)));
@@ -99,20 +96,30 @@ async fn describe(
         return Ok(vec![log]);
     }
     all.retain(|log, _| partition_of(log).is_some_and(|(topic, _)| topic == name));
-    // Partitions that are older than the first belong to a deleted topic with the same name.
-    let first = all.get(&log_name(name, 0)).map(|it| it.0);
-    for (log, _) in all.extract_if(.., |_, it| Some(it.0) < first) {
-        warnings.push(format!("{log} is left out, because it is older than partition 0"));
+    if all.is_empty() {
+        return Ok(Vec::new());
     }
-    let mut unnamed = root.list(&format!("{folder}/logs")).await?;
-    unnamed.retain(|it| !described.contains(it) && it.parse().ok().map(GroupId) > first);
-    warnings.extend(unnamed.iter().map(|it| {
-        format!("{folder}/logs/{it} is left out, and may be a partition: {folder}/names/{it} is missing or corrupt")
-    }));
+    let fix = "restore the partitions that you want by their names";
+    let first = all.get(&log_name(name, 0)).map(|it| it.0);
+    if let Some((log, _)) = all.iter().find(|(_, it)| Some(it.0) < first) {
+        let cause = format!(
+            "{log} in folder {folder} is older than partition 0, so it may belong to a deleted topic with the same name"
+        );
+        return Err(Failure::new(Exit::Unhealthy, cause).fix(fix));
+    }
+    let archived = root.list(&format!("{folder}/logs")).await?;
+    let is_unnamed =
+        |it: &&String| !described.contains(*it) && it.parse().ok().map(GroupId) > first;
+    if let Some(group) = archived.iter().find(is_unnamed) {
+        let cause = format!(
+            "{folder}/logs/{group} may be a partition, but {folder}/names/{group} is missing or corrupt"
+        );
+        return Err(Failure::new(Exit::Unhealthy, cause).fix(fix));
+    }
     Ok(all.into_values().collect())
 }
 
-/// The newest consecutive objects. Offsets cannot have a gap.
+/// The log's objects. They must be consecutive, because offsets cannot have a gap.
 async fn find_objects(
     store: &Store,
     group: GroupId,
@@ -167,22 +174,32 @@ async fn find_objects(
             end - 1
         ));
     }
-    let is_rival = |name: &&Name| {
+    let is_rival = |name: &Name| {
         let at = copy.links.binary_search_by_key(&name.number, |it| it.number);
         at.is_ok_and(|at| copy.links[at].origin == name.origin && copy.links[at].id != name.id)
     };
-    if let Some(Name { number, id, .. }) = parsed(&names).iter().find(is_rival) {
-        warnings.push(format!(
-            "object {number} of {name} has a second version ({id:016x}), from a former leader or a clone of the cluster; \
-             if a clone has run, these may be its records, so move its objects away and repeat the command"
-        ));
+    let paths = |is_wanted: &dyn Fn(&Name) -> bool| {
+        let wanted = names.iter().filter(|it| Name::parse(it).is_some_and(|it| is_wanted(&it)));
+        Vec::from_iter(wanted.map(|it| format!("{folder}/{it}")))
+    };
+    if let rivals @ [first, ..] = &paths(&is_rival)[..] {
+        let what = format!(
+            "is a second version of an object of {name}, from a former leader or a clone of the cluster"
+        );
+        let fix = format!(
+            "if a clone has run, move the objects that it has written away, and otherwise {}; then repeat the command",
+            rivals.join(", ")
+        );
+        return Err(store.damaged(first, &what).fix(fix));
     }
     let is_left_out = |name: &Name| it.start < name.end && name.end <= copy.start;
-    if parsed(&names).iter().any(is_left_out) {
-        warnings.push(format!(
-            "the offsets of {name} below {} are left out, because an object there is missing",
+    if let [.., last] = &paths(&is_left_out)[..] {
+        let what = format!(
+            "is followed by a missing object, so {name} has a gap before offset {}",
             copy.start
-        ));
+        );
+        let fix = "put the missing object back; or move away all objects on one side of the gap, and repeat the command";
+        return Err(store.damaged(last, &what).fix(fix));
     }
     Ok(copy)
 }

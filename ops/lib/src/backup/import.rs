@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
 use ringwood_core::archive::{Import, Undecided, closing_blocks};
-use ringwood_core::catalog::{Change, LogOptions, MemberState};
+use ringwood_core::catalog::{Catalog, Change, LogOptions, MemberState};
 use ringwood_core::compaction::Restoration;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::Block;
@@ -64,6 +64,44 @@ pub fn select<'a>(
     Ok(targets)
 }
 
+/// Refuses a topic of which the backup has left out a partition. Its keys would go to other partitions.
+pub fn require_whole(backup: &Backup, name: &str) -> Result<(), Failure> {
+    let is_partition = |log: &&String| partition_of(log).is_some_and(|(topic, _)| topic == name);
+    match backup.manifest.left_out.iter().find(is_partition) {
+        Some(log) if !backup.has_log(name) => {
+            let cause = format!("{} has left out partition {log}", backup.title());
+            let fix =
+                "choose another backup with --id, or restore the other partitions by their names";
+            Err(Failure::new(Exit::Unhealthy, cause).fix(fix))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a fencing token may come from a lease of the backup's cluster, and would lock out the holders in this one.
+fn must_drop_fence(catalog: &Catalog, backup: &Backup, fence: u64) -> bool {
+    catalog.last_token() < fence && fence <= backup.catalog.last_token()
+}
+
+/// A step for each fencing token that a restore drops.
+pub async fn unfencing_steps(
+    client: &Client,
+    backup: &Backup,
+    targets: &[Target<'_>],
+) -> Result<Vec<String>, Failure> {
+    let catalog = client.catalog().await.map_err(catalog_failure)?;
+    let mut steps = Vec::new();
+    for Target { group, name, .. } in targets {
+        let fence = backup.manifest.logs[group].fence;
+        if must_drop_fence(&catalog, backup, fence) {
+            steps.push(format!(
+                "let {name} accept any writer, because this cluster's leases have not reached its fencing token {fence}"
+            ));
+        }
+    }
+    Ok(steps)
+}
+
 /// Returns the bytes that it has sent. It drops the `targets` that an earlier run has finished. A dry run
 /// stops before it creates the logs.
 pub fn restore<'a>(
@@ -75,11 +113,6 @@ pub fn restore<'a>(
 ) -> LocalBoxFuture<'a, Result<u64, Failure>> {
     Box::pin(async move {
         let source = backup.source(&targets[0].log.name, &targets[0].name);
-        let topic = |name| partition_of(name).map(|(topic, _)| topic);
-        let left_out = backup.manifest.left_out.iter();
-        let left_out =
-            left_out.filter(|it| topic(it).is_some() && topic(it) == topic(&targets[0].log.name));
-        warnings.extend(left_out.map(|it| format!("the backup has left out partition {it}")));
         let catalog = client.catalog().await.map_err(catalog_failure)?;
         let existing =
             BTreeMap::from_iter(catalog.topology().logs.values().map(|it| (&it.name, it)));
@@ -130,7 +163,7 @@ pub fn restore<'a>(
             let (&group, log) = found.ok_or_else(deleted)?;
             let (end, mut fence) =
                 (backup.manifest.logs[&it.group].end, backup.manifest.logs[&it.group].fence);
-            if catalog.last_token() < fence && fence <= backup.catalog.last_token() {
+            if must_drop_fence(&catalog, backup, fence) {
                 warnings.push(format!(
                 "{} loses its fencing token {fence}, which this cluster's leases have not reached",
                 it.name

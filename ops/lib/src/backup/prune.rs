@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringwood_core::archive::Name;
 
+use super::exclude::Excluded;
 use super::inventory::{Inventory, Sizes};
 use super::manifest::{self, Manifest, time_of};
 use super::previous::now;
@@ -67,7 +68,13 @@ struct Needs {
     runs: BTreeSet<u64>,
 }
 
-pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, Failure> {
+/// Only the `forgotten` logs may lose their last backup.
+pub async fn prune(
+    store: &Store,
+    keep: &Keep,
+    forgotten: &Excluded,
+    is_dry: bool,
+) -> Result<Pruned, Failure> {
     let (mut inventory, mut it) = (Inventory::list(store).await?, Pruned::default());
     let (sizes, mut needs) = (Sizes::list(store).await?, Needs::default());
     let ids = manifest::ids(&inventory.names);
@@ -80,14 +87,18 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
     let (date, warning) = keep.date(&ids, reached, now());
     it.warnings.extend(warning);
     let kept = choose(store, &inventory.names, keep, latest.min(date), date).await?;
-    let (mut has_whole_backup, mut left_out) = (false, None);
+    let mut has_whole_backup = false;
+    let mut left_out = BTreeSet::new();
+    let mut held = BTreeSet::new();
     for name in kept.iter().rev() {
         let manifest = inventory.load(name).await.map_err(explain)?;
         let damage = sizes.first_damage(store, &manifest).await?;
         if manifest.catalog.is_some() {
-            let left_out = left_out.get_or_insert_with(|| manifest.left_out.clone());
-            left_out.retain(|log| manifest.left_out.contains(log));
-            has_whole_backup |= damage.is_none();
+            left_out.extend(manifest.left_out.iter().filter(|log| !forgotten.has(log)).cloned());
+            if damage.is_none() {
+                has_whole_backup = true;
+                held.extend(log_names(&manifest));
+            }
             it.warnings.extend(damage.map(|cause| format!("backup {name} is damaged: {cause}")));
         }
         needs.add(&manifest);
@@ -99,9 +110,7 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
             .fix("run 'ringwood backup create' first; nothing was deleted"));
     }
     (it.kept, it.deleted) = ids.into_iter().cloned().partition(|id| kept.contains(id));
-    if let Some(logs) = left_out.filter(|logs| !logs.is_empty() && !it.deleted.is_empty()) {
-        it.warnings.push(format!("no remaining backup has {}", logs.join(", ")));
-    }
+    check_last_copies(store, &it.deleted, &(&left_out - &held)).await?;
     if !is_dry {
         // A run's announcement goes before its complete manifest, and a format 1 manifest before its parent.
         let (dead, is_format_1) =
@@ -134,6 +143,40 @@ pub async fn prune(store: &Store, keep: &Keep, is_dry: bool) -> Result<Pruned, F
         store.delete(&Vec::from_iter(unneeded.into_keys())).await?;
     }
     Ok(it)
+}
+
+/// The logs whose records a backup holds.
+fn log_names(manifest: &Manifest) -> impl Iterator<Item = String> {
+    let logs = manifest.catalog.iter().flat_map(|catalog| &catalog.topology().logs);
+    logs.filter(|(group, _)| manifest.logs.contains_key(group)).map(|(_, log)| log.name.clone())
+}
+
+/// Refuses to delete a backup of one of the logs that the remaining backups have `left_out`.
+async fn check_last_copies(
+    store: &Store,
+    deleted: &[String],
+    left_out: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    if left_out.is_empty() {
+        return Ok(());
+    }
+    for id in deleted.iter().rev() {
+        let manifest = match Manifest::load(store, id).await {
+            Err(failure) if failure.exit() == Exit::Unhealthy => continue,
+            manifest => manifest?,
+        };
+        let logs = Vec::from_iter(log_names(&manifest).filter(|log| left_out.contains(log)));
+        if !logs.is_empty() {
+            let cause = format!(
+                "backup {id} is the last that has {}; nothing was deleted",
+                logs.join(", ")
+            );
+            return Err(Failure::new(Exit::Refused, cause).fix(
+                "take a backup without --exclude, keep more backups, or give up those logs or their topics with --forget NAME,..",
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn explain(failure: Failure) -> Failure {

@@ -7,9 +7,9 @@ use ringwood_net::client::admin::Change;
 use ringwood_ops::backup::archive::normalise;
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
-use ringwood_ops::cli::output::{self, Wide};
+use ringwood_ops::cli::output::Wide;
 use ringwood_ops::cli::signals;
-use ringwood_ops::cli::units::{parse_duration, parse_rate, show_size};
+use ringwood_ops::cli::units::{parse_age, parse_duration, parse_rate, show_size};
 use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
@@ -52,7 +52,7 @@ enum Subcommand {
         #[arg(long, group = "setting", value_name = "LOCATION")]
         archive: Option<String>,
         /// After a start of all nodes, delete no older object in the archive for this time; 3 days unless set
-        #[arg(long, group = "setting", value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(long, group = "setting", value_name = "DURATION", value_parser = parse_age)]
         archive_grace: Option<Duration>,
         /// Write to the archive although another copy of this cluster has used it, and end the grace period
         #[arg(long, group = "setting")]
@@ -139,10 +139,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     client.plan(change).await.map_err(catalog_failure)?;
                 }
             }
-            let ask = match take_over_archive || abandon_archive {
-                true => Ask::Always,
-                false => Ask::OnTerminal,
-            };
+            let can_delete = take_over_archive || abandon_archive || archive_grace.is_some();
+            // The number of shards cannot be lowered again.
+            let ask = if can_delete || shards.is_some() { Ask::Always } else { Ask::Never };
             for change in changes {
                 let count = shards.filter(|it| change.parts().contains(&Change::SetShards(*it)));
                 let started = wait_until(global, async || {
@@ -159,18 +158,19 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         }
         Subcommand::Upgrade(flags) => {
             let is_applied = !flags.dry_run;
-            let exit = flags.run(&client, Change::Upgrade, Ask::OnTerminal, global).await?;
+            let exit = flags.run(&client, Change::Upgrade, Ask::Always, global).await?;
             // A leader of an older release has upgraded to the last level that it knows.
             if is_applied
                 && overview(&client)
                     .await
                     .is_ok_and(|it| it.problem.is_none() && it.level < Level::LATEST.0)
             {
-                output::message(format!(
-                    "warning: the feature level stays below {}, because the catalog's leader runs an older \
-                     release; run this release on every node, and repeat the command",
+                let cause = format!(
+                    "the feature level stays below {}, because the catalog's leader runs an older release",
                     Level::LATEST.0
-                ));
+                );
+                return Err(Failure::new(Exit::Unknown, cause)
+                    .fix("run this release on every node, and repeat the command"));
             }
             Ok(exit)
         }

@@ -16,8 +16,6 @@ use ringwood_ops::remote::topic::PARALLEL_COUNT;
 
 /// A change must also work on logs that cannot be read.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A smaller limit is probably a number without its unit.
-const SIZE_LIMIT_USUAL_MIN: u64 = 1 << 20;
 
 /// The offsets and bytes of a log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -172,9 +170,6 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
     plan.steps.extend(age.map(|it| format!("keep each record for {it}")));
     plan.steps
         .extend(bytes.map(|it| format!("keep {} of each log, in whole segments", show_size(it))));
-    if let Some(size @ ..SIZE_LIMIT_USUAL_MIN) = bytes {
-        plan.warnings.push(format!("the size limit is only {size} bytes; is its unit missing?"));
-    }
 
     // What a log loses and what it has, and whether the ages of its records are unknown.
     let examine = async |log: &LogView| -> Result<_, FetchError> {

@@ -42,6 +42,8 @@ Examples:
         name: String,
     },
     /// Change the retention, the tiering, the compaction, the record size limit or the number of replicas of logs
+    ///
+    /// The retention and compaction of a topic's partitions are set with 'topic alter'.
     Alter(Settings),
     /// Delete logs and all their records
     Delete {
@@ -179,7 +181,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
                 return Err(Failure::new(Exit::Usage, "no setting was given")
                     .fix("add --replicas, --retain-for, --retain-size or --compact"));
             }
-            let ask = if it.replicas.is_some() { Ask::Always } else { Ask::OnTerminal };
+            let ask = Ask::to_alter(&options, it.replicas.is_some());
             it.flags.run(&client, Change::AlterLogs(it.names, options), ask, global).await
         }
         Subcommand::Delete { names, flags } => {

@@ -12,13 +12,14 @@ pub(crate) mod op;
 pub(crate) mod replica;
 mod topic_defaults;
 pub(crate) mod topics;
+mod unconfirmed;
 pub(crate) mod user;
 
 use std::io::{IsTerminal, Write};
 
 use ringwood_core::catalog::call::NO_QUORUM;
 use ringwood_net::client::admin::{
-    Change, Check, Operation, OperationState, Overview, Plan, Tolerance,
+    Change, Check, LogOptions, Operation, OperationState, Overview, Plan, Tolerance,
 };
 use ringwood_net::client::{CatalogError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -42,13 +43,54 @@ pub(crate) struct Flags {
     wait: bool,
 }
 
+/// Flags of a command that deletes, and has no plan in the catalog.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Asked {
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Show what would change, and stop
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+impl Asked {
+    pub(crate) fn needs_confirmation(self) -> bool {
+        !self.yes && !self.dry_run
+    }
+}
+
+/// Shows the steps, each of which completes the words "this would", and asks whether to take them.
+pub(crate) async fn confirm_steps(steps: &[String]) -> Result<(), Failure> {
+    for step in steps {
+        output::message(format!("would {step}"));
+    }
+    ask_to_continue().await
+}
+
+async fn ask_to_continue() -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        let cause = "this change needs confirmation, and there is no terminal";
+        return Err(Failure::new(Exit::Refused, cause).fix("add --yes"));
+    }
+    if !["y", "yes"].contains(&prompt("Continue? [y/N]").await.to_lowercase().as_str()) {
+        return Err(Failure::new(Exit::Refused, "not confirmed; nothing was changed"));
+    }
+    Ok(())
+}
+
 /// When a change needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
     Never,
-    OnTerminal,
-    /// Without a terminal, it needs `--yes`.
+    /// It can delete or move data, or cannot be undone. Without a terminal, it needs `--yes`.
     Always,
+}
+
+impl Ask {
+    fn to_alter(options: &LogOptions, moves_replicas: bool) -> Self {
+        if options.can_delete() || moves_replicas { Self::Always } else { Self::Never }
+    }
 }
 
 /// The overview, with a warning if it may be out of date.
@@ -207,7 +249,7 @@ fn print_change(
 
 impl Flags {
     fn prompts(self, ask: Ask) -> bool {
-        !self.yes && ask != Ask::Never && std::io::stdin().is_terminal()
+        !self.yes && ask == Ask::Always
     }
 
     /// Shows the plan. Returns false after a dry run.
@@ -242,15 +284,7 @@ impl Flags {
             Output::Json => output::message(text.trim_end()),
         }
         if self.prompts(ask) {
-            if !["y", "yes"].contains(&prompt("Continue? [y/N]").await.to_lowercase().as_str()) {
-                return Err(Failure::new(Exit::Refused, "not confirmed; nothing was changed"));
-            }
-        } else if ask == Ask::Always && !self.yes {
-            return Err(Failure::new(
-                Exit::Refused,
-                "this change needs confirmation, and there is no terminal",
-            )
-            .fix("add --yes"));
+            ask_to_continue().await?;
         }
         Ok(true)
     }
@@ -318,13 +352,14 @@ impl Flags {
             false => client.apply(&change).await,
         };
         let accepted = accepted.map_err(catalog_failure)?;
-        warn_of_unconfirmed(&accepted.unconfirmed, change.is_about_access());
+        let confirmed = unconfirmed::check(client, &change, &accepted.unconfirmed).await;
         let operation = accepted.operation;
         if let Some(id) = operation.filter(|_| plan.logs_moved > 0) {
             if !self.wait {
                 let text =
                     format!("started operation {id}; follow it with 'ringwood op watch {id}'\n");
-                return end(print(global, &change_json(&plan, "running", operation), &text)?);
+                print(global, &change_json(&plan, "running", operation), &text)?;
+                return confirmed.and_then(|()| end(Exit::Ok));
             }
             output::message(format!("started operation {id}; it continues if this command ends"));
             if op::follow(client, id, global, |_| {}).await?.state == OperationState::Cancelled {
@@ -335,18 +370,19 @@ impl Flags {
             completion.await?;
         }
         let mut document = change_json(&plan, "done", operation);
-        if change.is_about_access() {
+        if change.is_about_access() || !accepted.unconfirmed.is_empty() {
             document["unconfirmed_nodes"] = json!(accepted.unconfirmed);
         }
         let text = format!("done: {}\n", plan.summary);
-        end(print_change(global, &plan, document, &text)?)
+        print_change(global, &plan, document, &text)?;
+        confirmed.and_then(|()| end(Exit::Ok))
     }
 }
 
 fn warn_of_unconfirmed(nodes: &[String], is_about_access: bool) {
     let risk = match is_about_access {
         true => "has stored the change, it can serve its older records under the old rights",
-        false => "hears of the change, the logs that it leads keep their old settings",
+        false => "hears of the change, it reports the old settings",
     };
     if !nodes.is_empty() {
         output::message(format!(

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ringwood_core::catalog::in_sync_warning;
 use ringwood_kafka::topic::{self, Edit, Planner, Replicas, Topic};
 use ringwood_net::client::Client;
-use ringwood_net::client::admin::{Change, LogView, Overview, Plan};
+use ringwood_net::client::admin::{Change, Overview, Plan};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::{self, Wide};
@@ -215,8 +214,6 @@ async fn create(client: &Client, args: Create, global: &Global) -> Result<Exit, 
         let summary = format!("create topic {name} with {count} partition{plural}");
         let mut plan = plan(client, &change, summary).await?;
         add_steps(&mut plan, &Settings::new(), &settings);
-        let voters = replicas.map_or(planner.default_replicas(), |it| it.count);
-        plan.warnings.extend(in_sync_warning(&settings, voters));
         let logs = Vec::from_iter((0..count).map(|index| topic::log_name(name, index)));
         let elected = logs::await_leaders(client, &logs, global);
         args.flags.commit(client, change, plan, Ask::Never, global, elected).await?;
@@ -232,40 +229,25 @@ async fn alter(client: &Client, args: Alter, global: &Global) -> Result<Exit, Fa
     }
     let mut edits = args.settings;
     edits.extend(args.reset.iter().map(|name| Edit::new(name, None)));
+    if edits.is_empty() && args.replicas.is_none() {
+        return Err(Failure::new(Exit::Usage, "no setting was given")
+            .fix("add --set, --reset, --replicas or --partitions"));
+    }
     let old = topic.stored_settings();
     let new = edit(planner, old.clone(), &edits)?;
     let replicas = args.replicas.map(|factor| planner.replicas(factor));
     let replicas = replicas.transpose().map_err(invalid)?;
-    let mut change = planner.alter(topic.logs(), replicas, &old, &new);
-    if let Change::AlterLogs(_, options) | Change::AlterTopic(_, options, _) = &mut change {
-        *options = options.follow_first();
-    }
+    let named = if topic.differences().is_empty() { &[] } else { &edits[..] };
+    let change = planner.alter(topic.logs(), replicas, &old, &new, named);
+    let (Change::AlterLogs(_, options) | Change::AlterTopic(_, options, _)) = &change else {
+        unreachable!("a topic is altered through its logs");
+    };
+    let ask = Ask::to_alter(options, replicas.is_some());
     let mut plan = plan(client, &change, format!("alter topic {}", topic.name)).await?;
     add_steps(&mut plan, &old, &new);
-    let voters = replicas.map_or(topic.partitions[0].voters.len(), |it| it.count);
-    plan.warnings.extend(in_sync_warning(&new, voters));
-    let first = topic.partitions[0];
-    let at_risk = topic.partitions.iter().filter(|it| keeps_more(it, first));
-    let at_risk = Vec::from_iter(at_risk.map(|it| &*it.name)).join(", ");
-    plan.warnings.extend((!at_risk.is_empty()).then(|| {
-        format!("the topic's retention or compaction can delete records that {at_risk} would keep")
-    }));
-    let ask = match replicas.is_none() && at_risk.is_empty() {
-        true => Ask::OnTerminal,
-        false => Ask::Always,
-    };
+    plan.steps.extend(named.iter().map(|it| format!("give all partitions the same {}", it.name)));
     let done = async { Ok(()) };
     args.flags.commit(client, change, plan, ask, global, done).await
-}
-
-/// Whether a partition would lose records with the settings of the first.
-fn keeps_more(log: &LogView, first: &LogView) -> bool {
-    let limits = |it: &LogView| {
-        let retention = it.retention.unwrap_or_default();
-        [retention.seconds, retention.bytes].map(|it| it.unwrap_or(u64::MAX))
-    };
-    limits(log).iter().zip(limits(first)).any(|(own, limit)| *own > limit)
-        || first.compaction.is_on() && log.compaction != first.compaction
 }
 
 async fn grow(
@@ -297,7 +279,7 @@ async fn grow(
     plan.warnings.push(warning.into());
     let logs = Vec::from_iter((old..count).map(|index| topic::log_name(name, index)));
     let elected = logs::await_leaders(client, &logs, global);
-    flags.commit(client, change, plan, Ask::OnTerminal, global, elected).await
+    flags.commit(client, change, plan, Ask::Always, global, elected).await
 }
 
 /// The bytes of one replica of each partition, if all are known.

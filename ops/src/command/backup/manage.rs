@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ringwood_net::Client;
 use ringwood_ops::backup::create::{self, Options};
+use ringwood_ops::backup::exclude::Excluded;
 use ringwood_ops::backup::inventory::{Inventory, Sizes};
 use ringwood_ops::backup::manifest::{self, show_time};
 use ringwood_ops::backup::prune::{self, Keep};
@@ -18,8 +19,8 @@ use ringwood_ops::remote::connect::catalog_failure;
 use serde_json::json;
 
 use super::{show, timeout, warn};
-use crate::command::admin::print;
-use crate::command::unasked::{Unasked, print_steps};
+use crate::command::admin::{Asked, confirm_steps, print};
+use crate::command::unasked::print_steps;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
@@ -32,8 +33,11 @@ pub(super) struct PruneArgs {
     /// Keep the backups up to this age (36h, 30d), and always the latest. Ages count up to at most a day after the latest backup
     #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
     keep_for: Option<Duration>,
+    /// Delete even the last backup of these logs or topics, which later backups leave out
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    forget: Vec<String>,
     #[command(flatten)]
-    flags: Unasked,
+    flags: Asked,
 }
 
 pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Result<Exit, Failure> {
@@ -85,7 +89,14 @@ pub(super) async fn list(store: &Store, is_long: bool, global: &Global) -> Resul
 pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Failure> {
     let store = Store::open(&args.location, false, timeout(global)).await?;
     let keep = Keep { count: args.keep.map_or(1, NonZeroUsize::get), age: args.keep_for };
-    let it = prune::prune(&store, &keep, args.flags.dry_run).await?;
+    let forgotten = Excluded::new(args.forget, |_| false)?;
+    if args.flags.needs_confirmation() {
+        let plan = prune::prune(&store, &keep, &forgotten, true).await?;
+        let mut steps = Vec::from_iter(plan.deleted.iter().map(|id| format!("delete backup {id}")));
+        steps.push(format!("delete {} objects of {}", plan.object_count, show(plan.size)));
+        confirm_steps(&steps).await?;
+    }
+    let it = prune::prune(&store, &keep, &forgotten, args.flags.dry_run).await?;
     warn(&it.warnings);
     let verb = if args.flags.dry_run { "would delete" } else { "deleted" };
     let mut text = String::from_iter(it.deleted.iter().map(|id| format!("{verb} backup {id}\n")));

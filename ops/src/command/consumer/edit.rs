@@ -220,11 +220,7 @@ impl<'a> Preview<'a> {
         global: &Global,
     ) -> Result<Exit, Failure> {
         let text = format!("plan: {}\n{}", self.summary, self.table);
-        let ask = match edit {
-            GroupEdit::Seek(_) => Ask::OnTerminal,
-            GroupEdit::Delete => Ask::Always,
-        };
-        if !flags.confirm_text(&self.document("planned"), &text, ask, global).await? {
+        if !flags.confirm_text(&self.document("planned"), &text, Ask::Always, global).await? {
             return Ok(Exit::Ok);
         }
         let edited = edit_group(client, self.group, edit).await;

@@ -12,14 +12,14 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     fleet.run("append large --count 5 --size 5MB");
     fleet.run("append trimmed --count 70000 --size 8");
     fleet.feed("append trimmed --key k --timestamp 1h --fence 35", "a\nb\n");
-    fleet.run("log trim trimmed --before 70001");
+    fleet.run("log trim trimmed --before 70001 --yes");
     fleet.feed("append emptied", "a\nb\n");
-    fleet.run("log trim emptied --before 2");
+    fleet.run("log trim emptied --before 2 --yes");
     (0..6).for_each(|n| {
         _ = fleet.feed(&format!("append compacted --key k{}", n % 3), &format!("{n}\n"))
     });
     fleet.await_records("compacted", "3\n4\n5\n");
-    fleet.run("log alter t-1 --retain-size 1GB");
+    fleet.run("log alter t-1 --retain-size 1GB --yes");
     fleet.feed("append t-1", "1\n");
     fleet.run("backup create b");
     let contents = |fleet: &Fleet, log: &str| {
@@ -59,21 +59,22 @@ fn a_log_returns_at_its_offsets_and_a_damaged_one_stops_no_other() {
     assert_eq!(partial.run("read compacted") + &partial.run("read trimmed"), "3\n4\n5\nb\n");
     // A deferred topic may grow, and come back by partition.
     partial.run("log create t-3");
-    partial.run("log alter t-1 --retain-size 7GB");
+    partial.run("log alter t-1 --retain-size 7GB --yes");
     partial.run(&format!("backup restore-log {} t-0", location.url()));
     partial.run("backup create early");
-    let warning = &partial.json("backup restore-log early t --as u")["warnings"][0];
-    assert_eq!(warning, "the backup has left out partition t-1");
+    partial.fails(4, "backup restore-log early t --as u", "has left out partition t-1");
+    partial.run("backup restore-log early t-0 --as u-0");
     partial.run(&format!("backup restore-log {} t", location.url()));
     assert_eq!(partial.run("read t-1"), "1\n");
     assert!(partial.json("log describe t-1")["retention"].to_string().contains("7000000000"));
     let token = &partial.json("lease acquire l --holder h --ttl 5s")["token"];
     partial.feed(&format!("append u-0 --fence {}", token.as_str().unwrap()), "1\n");
     partial.run("backup create early --exclude t");
-    let warning = &partial.json("backup prune early --keep 1")["warnings"][0];
-    assert!(warning.as_str().unwrap().starts_with("no remaining backup has t-0"));
     // The other cluster's tokens would lock out this one's leaseholders.
-    fleet.run(&format!("backup restore-log {} u-0", partial.dir("early").url()));
+    let unfencing = format!("backup restore-log {} u-0", partial.dir("early").url());
+    fleet.fails(5, &unfencing, "would let u-0 accept any writer");
+    assert!(!fleet.succeeds("log describe u-0"));
+    fleet.run(&format!("{unfencing} --yes"));
     fleet.feed("append u-0 --fence 1", "2\n");
     drop(partial);
 

@@ -32,7 +32,7 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     for number in 0..8 {
         fleet.feed("append kept", "x\n");
         fleet.feed("append trimmed", "x\n");
-        fleet.run(&format!("log trim trimmed --before {number}"));
+        fleet.run(&format!("log trim trimmed --before {number} --yes"));
         fleet.run("backup create b");
     }
     assert_eq!(fleet.column("backup list b", "backups", "state"), ["complete"; 8]);
@@ -42,12 +42,14 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     assert_eq!(fleet.json("backup prune b --keep 6 --dry-run")["objects"], 2);
     fleet.fails(2, "backup prune b", "--keep");
     assert_eq!(location.list("."), all);
-    assert_eq!(fleet.json("backup prune b --keep 1 --keep-for 1h")["objects"], 0);
-    assert_eq!(fleet.json("backup prune b --keep 6")["objects"], 2);
+    assert_eq!(fleet.json("backup prune b --keep 1 --keep-for 1h --yes")["objects"], 0);
+    assert_eq!(fleet.json("backup prune b --keep 6 --yes")["objects"], 2);
     assert_eq!(verify_all(&fleet), 6);
-    drop(start_until(&fleet, "backup prune b --keep 2", || location.list("manifests").len() < 6));
+    drop(start_until(&fleet, "backup prune b --keep 2 --yes", || {
+        location.list("manifests").len() < 6
+    }));
     verify_all(&fleet);
-    fleet.run("backup prune b --keep 2");
+    fleet.run("backup prune b --keep 2 --yes");
     assert_eq!((verify_all(&fleet), location.list("logs").len()), (2, 10));
 
     // A paused run builds on a backup that is pruned, and has an object that no manifest names.
@@ -56,7 +58,7 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     let mut paused = start_until(&fleet, "backup create b", || location.list("logs").len() > 10);
     kill_process(pid_of(&paused.0), Signal::STOP).unwrap();
     fleet.run("backup create b --full");
-    fleet.run("backup prune b --keep-for 0s");
+    fleet.run("backup prune b --keep-for 0s --yes");
     kill_process(pid_of(&paused.0), Signal::CONT).unwrap();
     assert!(paused.0.wait().unwrap().success());
     verify_all(&fleet);
@@ -67,8 +69,26 @@ fn pruning_frees_only_what_no_kept_or_running_backup_needs() {
     let lost = location.list("logs").into_iter().find(|it| !before.contains(it)).unwrap();
     std::fs::remove_file(location.join(&lost)).unwrap();
     assert_eq!(fleet.run("backup list b --long").matches("damaged").count(), 1);
-    fleet.fails(4, "backup prune b --keep 1", "no intact backup would remain");
+    fleet.fails(4, "backup prune b --keep 1 --yes", "no intact backup would remain");
     assert_eq!(location.list("logs"), before);
+}
+
+#[test]
+fn the_last_backup_of_an_excluded_log_stays_until_it_is_given_up() {
+    let fleet = Fleet::start(1, "--logs a,t-0,t-1,deleted");
+    fleet.run("backup create b");
+    fleet.run("log delete deleted --yes");
+    fleet.run("backup create b");
+    fleet.run("backup create b --exclude t");
+    fleet.run("backup prune b --keep 2 --yes");
+
+    let prune = "backup prune b --keep 1 --yes";
+    fleet.fails(5, prune, "is the last that has t-0, t-1");
+    assert_eq!(verify_all(&fleet), 2);
+    fleet.run(&format!("{prune} --forget t"));
+    fleet.run("backup create b --exclude t");
+    fleet.run(prune);
+    assert_eq!(verify_all(&fleet), 1);
 }
 
 #[test]
@@ -80,7 +100,7 @@ fn backups_of_the_last_release_stay_until_none_needs_them() {
         fleet.feed("append a", "x\n");
         fleet.run("backup create b");
     }
-    fleet.run("backup prune b --keep 2");
+    fleet.run("backup prune b --keep 2 --yes");
     assert_eq!(verify_all(&fleet), 3);
     let id = fleet.run("backup list b").lines().nth(1).unwrap().to_owned();
     let restore = format!("backup restore-log b a --as c --id {id}");
@@ -90,6 +110,6 @@ fn backups_of_the_last_release_stay_until_none_needs_them() {
     fleet.change("cluster upgrade");
     fleet.run(&restore);
     assert_eq!(fleet.run("read c"), "x\nx\n");
-    fleet.run("backup prune b --keep 1");
+    fleet.run("backup prune b --keep 1 --yes");
     assert_eq!((verify_all(&fleet), fleet.dir("b").list("data").len()), (1, 0));
 }

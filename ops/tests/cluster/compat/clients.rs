@@ -5,7 +5,7 @@ use ringwood_testing::{
 };
 use serde_json::Value;
 
-use super::{assert_log, lines, release, released};
+use super::{assert_log, lines, release, released, trim};
 
 /// Arguments, the exit code, and a part of the output.
 type Verb = (&'static str, i32, &'static str);
@@ -75,11 +75,11 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
         nodes.run(client, &format!("append {log}"), &records);
         records.lines().for_each(|line| assert_eq!(next_line(&mut followed), line));
         assert_log(&nodes, client, log, 0, &records);
-        nodes.run(client, &format!("log trim {log} --before 100"), "");
+        nodes.run(client, &trim(client, log, 100), "");
         assert_log(&nodes, server, log, 100, &lines(100..500, size));
     }
     nodes.run(client, "scrub --wait", "");
-    for refused in ["append unknown", "read a --from 0", "log trim b --before 501"] {
+    for refused in ["append unknown", "read a --from 0", &trim(client, "b", 501)] {
         exits(&mut nodes.client(client, refused), "record\n", 5, "");
     }
     let run = |(args, code, text): &Verb| {

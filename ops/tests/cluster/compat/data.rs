@@ -13,7 +13,7 @@ use ringwood_testing::{
 };
 use serde_json::Value;
 
-use super::{assert_log, lines, release, released};
+use super::{assert_log, lines, release, released, trim};
 
 /// Uses a single node, so that no peer can replace what the new binary fails to read.
 fn open_released_directory(end: fn(Served)) {
@@ -31,7 +31,7 @@ fn open_released_directory(end: fn(Served)) {
     let served = nodes.serve_all(old, "");
     for (log, first, end, size) in logs {
         nodes.run(old, &format!("append {log} --timeout 60s"), &lines(0..end, size));
-        nodes.run(old, &format!("log trim {log} --before {first}"), "");
+        nodes.run(old, &trim(old, log, first), "");
     }
     eventually("one segment is deleted and others are written", || {
         let has = |name| dir.join(name).exists();
@@ -49,8 +49,8 @@ fn open_released_directory(end: fn(Served)) {
         assert_eq!(status["logs"][position]["first_offset"], first.to_string());
     }
     // The old release must still open the directory, even after a log's last segment is deleted.
-    nodes.run(current(), "log trim segment --before 5049", "");
-    nodes.run(current(), "log trim trimmed --before 1300", "");
+    nodes.run(current(), "log trim segment --before 5049 --yes", "");
+    nodes.run(current(), "log trim trimmed --before 1300 --yes", "");
     eventually("the last segment is deleted", || !dir.join("log-1/segment-00000001").exists());
     served.into_iter().for_each(end);
     succeed(command(current(), "verify").arg(dir), "");
@@ -149,7 +149,7 @@ fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
         served.end();
         served = serve(binary);
         if upgrades {
-            run(current(), "cluster upgrade");
+            run(current(), "cluster upgrade --yes");
         }
         assert_eq!(views(), expected, "{binary}");
         run(binary, &format!("lease renew held --token {held}"));
@@ -240,7 +240,7 @@ async fn open_files(version: &str, kinds: &[Files]) {
         assert!(kinds.iter().all(|it| file_count(*it) > 0), "a file is missing in turn {turn}");
         served = nodes.serve_all(binary, "--spin never");
         if upgrades {
-            nodes.run(current(), "cluster upgrade", "");
+            nodes.run(current(), "cluster upgrade --yes", "");
             continue;
         }
         let client = connect().await;
@@ -289,7 +289,7 @@ fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
         let served = nodes.serve_all(current(), "");
         nodes.run(current(), "append b", "kept\n");
         if founder != current() {
-            nodes.run(current(), "cluster upgrade", "");
+            nodes.run(current(), "cluster upgrade --yes", "");
         }
         drop(served);
         let before = contents(dir);

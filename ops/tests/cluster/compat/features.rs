@@ -5,7 +5,7 @@ use ringwood_testing::kafka::Raw;
 use ringwood_testing::kafka::transaction::begin;
 use ringwood_testing::{Fleet, current, eventually, unused_address};
 
-use super::release;
+use super::{release, trim};
 
 fn value(key: usize, round: usize) -> String {
     format!("{key} {round} {}", "x".repeat(500))
@@ -70,7 +70,7 @@ fn pass_both_ways(version: &str) {
         kept = (10 * round..1000).map(line).collect();
         // The other release's client rewrites the manifest, and reads the chunks.
         fleet.binary = if binary == current() { old } else { current() }.into();
-        fleet.run(&format!("log trim c --before {}", 10 * round));
+        fleet.run(&trim(&fleet.binary, "c", 10 * round));
         for reader in [old, current()] {
             fleet.binary = reader.into();
             fleet.await_records("c", &kept);

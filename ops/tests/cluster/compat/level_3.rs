@@ -149,7 +149,7 @@ fn update_roll_back_upgrade_and_restore(version: &str) {
         node.assert_has(round, old);
         node.write(round, epoch);
     }
-    node.fleet.run("cluster upgrade");
+    node.fleet.run("cluster upgrade --yes");
     node.assert_has(4, old);
     node.fleet.run(&format!("backup create {backup}"));
     node.restore(&backup).assert_has(4, old);

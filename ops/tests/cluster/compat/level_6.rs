@@ -74,7 +74,7 @@ fn the_upgrade_waits_for_the_last_0_1_6_node_and_then_shuts_that_release_out() {
     }
     // An old node would answer that there is nothing to change.
     let new_node = fleet.addresses["n1"].clone();
-    let mut upgrade = command(current(), "cluster upgrade --endpoints");
+    let mut upgrade = command(current(), "cluster upgrade --yes --endpoints");
     let refused = feed(upgrade.arg(&new_node), b"");
     assert!(
         stderr(&refused).contains("n3 is down, or runs an older release")
@@ -93,7 +93,7 @@ fn the_upgrade_waits_for_the_last_0_1_6_node_and_then_shuts_that_release_out() {
     fleet.serve("n3", "");
     fleet.await_health();
     assert_eq!(level(&fleet), 5);
-    fleet.run("cluster upgrade --timeout 60s");
+    fleet.run("cluster upgrade --timeout 60s --yes");
     assert_eq!(level(&fleet), 6);
     assert_refuses_directory(&mut fleet, "n3", &old);
 
@@ -126,7 +126,7 @@ fn the_upgrade_records_the_topics_that_0_1_6_has_given_settings() {
     fleet.fails(5, set_default, "need feature level 6");
     restart(&mut fleet, "n1", current());
 
-    fleet.run("cluster upgrade --timeout 60s");
+    fleet.run("cluster upgrade --timeout 60s --yes");
     for (topic, retention) in
         [("early", Some("604800000")), ("late", Some("604800000")), ("log", None)]
     {

@@ -51,6 +51,12 @@ pub(crate) fn released() -> Option<String> {
     release("0.1.0")
 }
 
+/// A trim as this binary takes it. Releases before 0.1.4 know no `--yes` there, and none before 0.2.0 asks.
+fn trim(binary: &str, log: &str, before: usize) -> String {
+    let confirmation = if binary == ringwood_testing::current() { " --yes" } else { "" };
+    format!("log trim {log} --before {before}{confirmation}")
+}
+
 /// Numbered lines with `size` bytes of padding.
 fn lines(numbers: Range<usize>, size: usize) -> String {
     let padding = "x".repeat(size);

@@ -55,7 +55,7 @@ fn roll(
 ) {
     let assert_upgrade_waits = || {
         if level < Level::LATEST {
-            let refused = feed(&mut nodes.client(current(), "cluster upgrade"), b"");
+            let refused = feed(&mut nodes.client(current(), "cluster upgrade --yes"), b"");
             // A node of the old release finds nothing to change, and the command warns of that.
             let warns = stderr(&refused).contains("level stays below");
             assert!(refused.status.code() == Some(5) || warns, "{refused:?}");
@@ -84,7 +84,7 @@ fn roll(
             nodes.await_health(current());
             step();
         }
-        nodes.run(current(), "cluster upgrade --timeout 60s", "");
+        nodes.run(current(), "cluster upgrade --timeout 60s --yes", "");
         step();
         for (log, running, producer) in producers {
             drop(running);
@@ -175,14 +175,13 @@ fn a_node_can_go_back_to_0_1_2_after_a_refused_upgrade() {
     let Some(old) = release("0.1.2") else { return };
     let mut fleet = Fleet::start_with(&old, 3, "--shards 1");
     fleet.await_health();
-    let warning = stderr(&fleet.output("cluster upgrade")).to_string();
-    assert!(warning.contains("level stays below 6"), "{warning}");
+    fleet.fails(6, "cluster upgrade --yes", "level stays below 6");
     fleet.kill("n1");
     fleet.serve("n1", "");
     fleet.await_health();
     let cause = "is down, or runs an older release";
     fleet.fails(5, "cluster upgrade --dry-run", cause);
-    fleet.fails(5, "cluster upgrade", cause);
+    fleet.fails(5, "cluster upgrade --yes", cause);
     fleet.kill("n1");
     fleet.binary = old;
     fleet.serve("n1", "");

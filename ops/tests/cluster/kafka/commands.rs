@@ -39,17 +39,21 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     fleet.run("log create t-2024");
     assert!(settings("t-2024")[1].is_null());
 
-    fleet.run("log alter t-1 --compact=off --retain-size 1GB");
-    fleet.run("log alter t-2 --retain-for off --max-record-size 3MiB");
+    fleet.fails(5, "log alter t-1 --retain-size 1GB --yes", "'ringwood topic alter t -c");
+    fleet.run("log delete t-1 --yes");
+    fleet.run("log create t-1 --compact=off --retain-size 1GB");
+    fleet.run("log alter t-2 --max-record-size 3MiB");
     let text = fleet.run("topic describe t");
-    for part in ["retention of t-1, t-2 is", "compaction of t-1 is", "limit of t-2 is"] {
+    for part in ["retention of t-1 is", "compaction of t-1 is", "limit of t-2 is"] {
         assert!(text.contains(part), "{text}");
     }
-    // The change would delete records.
-    assert!(!fleet.succeeds("topic alter t -c max.message.bytes=2MiB"));
-    let plan = fleet.run("topic alter t --yes");
-    assert!(plan.contains("records that t-1, t-2 would keep"), "{plan}");
-    assert!(plan.contains("the settings of t-0"), "{plan}");
+    let own = settings("t-1");
+    fleet.run("topic alter t -c max.message.bytes=2MiB");
+    eventually("the named setting is the topic's", || settings("t-2") == wanted);
+    assert_eq!(settings("t-1"), own);
+    let align = "topic alter t -c cleanup.policy=compact,delete --reset retention.bytes";
+    fleet.fails(5, align, "add --yes");
+    fleet.change(align);
     assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
     fleet.run("log delete t-0 --yes");
     fleet.run("log create t-0");
@@ -68,8 +72,9 @@ fn a_recreated_log_gets_only_what_its_topic_was_given() {
     let fleet = Fleet::start(1, "--logs log-0,log-1 --shards 1");
     fleet.run("topic create t -p 3 -c retention.ms=7d -c flush.ms=5");
     let (unlimited, given) = (retention(&fleet, "log-0"), retention(&fleet, "t-0"));
-    fleet.run("log alter log-1 t-1 --retain-for 1s --yes");
-    fleet.run("log delete log-0 t-0 --yes");
+    fleet.run("log alter log-1 --retain-for 1s --yes");
+    fleet.run("log delete log-0 t-0 t-1 --yes");
+    fleet.run("log create t-1 --retain-for 1s");
     fleet.run("log create log-0");
     fleet.run("log create t-0");
     assert_eq!(retention(&fleet, "log-0"), unlimited);
@@ -84,16 +89,18 @@ fn a_recreated_log_gets_only_what_its_topic_was_given() {
 }
 
 #[test]
-fn a_kafka_client_aligns_a_topic_but_not_logs_with_numbered_names() {
+fn a_kafka_client_sets_only_what_it_names() {
     let brokers = Brokers::start(1, "");
     let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
-    raw.create("t", 2, 1, &[]);
-    // The second change sets nothing new.
-    for _ in 0..2 {
-        fleet.run("log alter t-1 --retain-size 1GB --max-record-size 3MiB --yes");
-        assert_eq!(alter(raw, "t", "retention.ms", "604800000"), 0);
-        assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
-    }
+    raw.create("t", 2, 1, &[("retention.ms", "604800000")]);
+    let given = retention(fleet, "t-1");
+    fleet.run("log delete t-0 --yes");
+    fleet.run("log create t-0 --retain-for 1h");
+    assert_eq!(alter(raw, "t", "max.message.bytes", "2000000"), 0);
+    assert_eq!(retention(fleet, "t-1"), given);
+    // The topic already reports this value.
+    assert_eq!(alter(raw, "t", "retention.ms", "3600000"), 0);
+    assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
 
     fleet.run("log create log-0 log-1");
     let unlimited = retention(fleet, "log-1");
@@ -102,6 +109,19 @@ fn a_kafka_client_aligns_a_topic_but_not_logs_with_numbered_names() {
         assert_eq!(alter(raw, "log", "flush.ms", value), 0);
         assert_eq!(retention(fleet, "log-1"), unlimited);
     }
+}
+
+#[test]
+fn a_setting_that_would_not_be_honoured_is_refused() {
+    let brokers = Brokers::start(1, "");
+    let (fleet, raw) = (&brokers.fleet, &mut brokers.connect("n1"));
+    // Without a replication factor, the topic grows to three replicas with the cluster.
+    fleet.fails(5, "topic create t -c min.insync.replicas=3", "at most 2");
+    fleet.run("topic create t -c min.insync.replicas=2");
+    fleet.run("topic create single -r 1 -c min.insync.replicas=3");
+    assert!(!fleet.run("topic describe single").contains("honoured"));
+    assert_eq!(alter(raw, "t", "min.insync.replicas", "3"), Code::PolicyViolation.code());
+    assert_eq!(alter(raw, "t", "remote.log.delete.on.disable", "true"), Code::InvalidConfig.code());
 }
 
 #[test]
@@ -120,7 +140,7 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
     let compacted = json!({ "cleanup.policy": "compact" });
     assert_eq!(fleet.json("topic describe u")["settings"], compacted);
 
-    fleet.run("topic alter t -p 3");
+    fleet.run("topic alter t -p 3 --yes");
     let retention =
         |log: &str| fleet.json(&format!("log describe {log} --timeout 60s"))["retention"].take();
     eventually("the new partition has the topic's retention", || {
@@ -148,13 +168,13 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
         (2, "topic create v -c retention=1", "not a topic setting"),
         (2, "topic alter t -c retention.ms=1.5", "whole number"),
         (2, "topic alter t -c flush.ms=1 --reset flush.ms", "twice"),
-        (5, "topic alter t -p 2", "can only be added"),
+        (5, "topic alter t -p 2 --yes", "can only be added"),
         (5, "topic produce t -p 3", "no partition 3"),
         (2, "topic consume t -f %x", "not a field"),
         (5, "topic delete t", "--yes"),
         (5, "topic delete t v --yes", "no topic v"),
         (5, "topic consume t-1", "partition 1 of topic t"),
-        (5, "topic alter a -p 2", "a is a log, not a topic"),
+        (5, "topic alter a -p 2 --yes", "a is a log, not a topic"),
     ] {
         fleet.fails(code, args, cause);
     }
@@ -163,9 +183,9 @@ fn topics_are_administered_with_the_rules_of_the_listener() {
         "tail t",
         "append t",
         "log describe t",
-        "log alter t --retain-for 1d",
+        "log alter t --retain-for 1d --yes",
         "log delete t --yes",
-        "log trim t --before 0",
+        "log trim t --before 0 --yes",
         "log fence t",
         "leader transfer t n1",
     ] {
@@ -197,7 +217,7 @@ fn logs_after_a_missing_partition_are_named_and_join_no_new_topic() {
     assert_eq!(response.topics[0].error_code, Code::UnknownTopicOrPartition.code());
 
     raw.create("t", 1, 1, &[]);
-    fleet.fails(5, "topic alter t -p 2", "log t-2 exists");
+    fleet.fails(5, "topic alter t -p 2 --yes", "log t-2 exists");
     let topic = CreatePartitionsTopic::default().with_name(text("t")).with_count(2);
     let response = raw.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic]));
     assert_eq!(response.results[0].error_code, refusal);
@@ -256,7 +276,7 @@ fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
         (0..6).map(|it| format!("{{\"text\":\"{it}\",\"timestamp_ms\":{}}}\n", it * 10u64.pow(12)));
     fleet.feed("topic produce t -p 0 --input json", &String::from_iter(timed));
     fleet.feed("topic produce t -p 1", "a\nb\n");
-    fleet.run("log trim t-0 --before 1");
+    fleet.run("log trim t-0 --before 1 --yes");
     for (args, expected) in [
         ("topic consume t -e", "1 2 3 4 5 a b"),
         ("topic consume t -n 6", "1 2 3 4 5 a"),
@@ -279,7 +299,7 @@ fn readers_start_anywhere_stop_after_a_count_and_follow_new_partitions() {
     let mut follower = Served(follower.stdout(Stdio::piped()).spawn().unwrap());
     let lines = &mut BufReader::new(follower.0.stdout.take().unwrap());
     assert_eq!([next_line(lines), next_line(lines)], ["0:5", "1:b"]);
-    fleet.run("topic alter t -p 3");
+    fleet.run("topic alter t -p 3 --yes");
     for partition in [2, 0] {
         fleet.feed(&format!("topic produce t -p {partition}"), "new\n");
         assert_eq!(next_line(lines), format!("{partition}:new"));

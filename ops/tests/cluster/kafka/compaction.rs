@@ -99,7 +99,7 @@ fn a_compacted_topic_is_fetched_searched_and_trimmed_as_one_log() {
     assert_eq!(below, Code::OffsetOutOfRange.code());
 
     // Both kinds of tools show the same settings.
-    fleet.run("log alter t-0 --compact=off --min-dirty-ratio 0.25 --yes");
+    fleet.run("topic alter t --reset cleanup.policy -c min.cleanable.dirty.ratio=0.25 --yes");
     eventually("the listener knows", || !settings(raw, "t").contains_key("cleanup.policy"));
     assert_eq!(settings(raw, "t")["min.cleanable.dirty.ratio"], "0.25");
     assert_eq!(raw.produce("t", 0, record("no key")).base_offset, 9);

@@ -100,7 +100,7 @@ fn every_way_to_create_a_topic_takes_the_defaults_and_nothing_else_does() {
     }
 
     fleet.run("log create native-0");
-    fleet.run("topic alter earlier -p 2");
+    fleet.run("topic alter earlier -p 2 --yes");
     assert_eq!(alter(raw, "earlier", "retention.ms", ""), 0);
     for topic in ["earlier", "native"] {
         assert_eq!(fleet.json(&format!("topic describe {topic}"))["settings"], json!({}));
@@ -121,7 +121,7 @@ fn a_topic_keeps_the_defaults_of_its_creation_beneath_its_own_settings() {
 
     fleet.run("cluster set --topic-retain-for off");
     assert_eq!(alter(raw, "t", "retention.ms", ""), 0);
-    fleet.run("topic alter t -p 2");
+    fleet.run("topic alter t -p 2 --yes");
     fleet.run("log delete t-0 --yes");
     fleet.run("log create t-0");
     assert_eq!(retention(), "86400000");

@@ -117,14 +117,14 @@ fn a_block_above_the_limit_is_read_once_unless_it_is_trimmed() {
     // A fetch that does not wait checks the log, and so sees a trim at once.
     request = fetch("t", &[0; 3], 1000);
     assert!(consume(&mut raw, &mut request)[2] < 10);
-    brokers.fleet.run("log trim t-2 --before 3000");
+    brokers.fleet.run("log trim t-2 --before 3000 --yes");
     let response = raw.call(12, &request.with_max_wait_ms(0)).responses.remove(0);
     assert_eq!(response.partitions[2].error_code, 1, "out of range");
 
     // A fetch that waits can overtake the news of the trim. It must not go on through the rest of the block.
     request = fetch("t", &[0; 2], 1000);
     assert!(consume(&mut raw, &mut request)[1] < 10);
-    brokers.fleet.run("log trim t-1 --before 3000");
+    brokers.fleet.run("log trim t-1 --before 3000 --yes");
     eventually("the offset is out of range", || {
         let found = raw.call(12, &request).responses.remove(0).partitions.remove(1);
         let offset = &mut request.topics[0].partitions[1].fetch_offset;
@@ -183,7 +183,7 @@ fn a_full_response_checks_the_offsets_of_the_other_partitions_and_has_their_boun
     for number in 0..30 {
         raw.produce("t", number % 3, record(vec![0; 1000]));
     }
-    brokers.fleet.run("log trim t-2 --before 5");
+    brokers.fleet.run("log trim t-2 --before 5 --yes");
     for _ in 0..3 {
         raw.call(12, &fetch("t", &[0, 0, 6], 1).with_max_bytes(1));
     }
@@ -239,7 +239,7 @@ fn a_consumer_at_the_end_costs_the_shard_no_request() {
     // A quiet partition's news needs no read either.
     let opened = reader.call(12, &request.clone().with_session_epoch(0).with_max_wait_ms(1));
     let mut next = fetch("t", &[], 1).with_session_id(opened.session_id).with_max_wait_ms(10);
-    brokers.fleet.run("log trim t-3 --before 2");
+    brokers.fleet.run("log trim t-3 --before 2 --yes");
     eventually("the session reports the new start", || {
         next.session_epoch = next.session_epoch.max(0) + 1;
         let topics = reader.call(12, &next).responses;

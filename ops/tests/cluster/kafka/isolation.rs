@@ -170,7 +170,7 @@ fn consumers_stop_at_the_stable_end_and_learn_which_transactions_aborted() {
     // A trim can pass an open transaction, whose other records stay hidden.
     writer.step(Begin, 2);
     (0..2).for_each(|_| writer.write(2, "d"));
-    brokers.fleet.run("log trim t-0 --before 46");
+    brokers.fleet.run("log trim t-0 --before 46 --yes");
     assert_eq!(call(&mut raw, committed(46, 1).with_max_wait_ms(50)), "46/47 [] ");
     assert_eq!([0, 1].map(|level| list_offset(&mut raw, level, 2000)), [46, -1]);
     writer.step(Abort, 2);
@@ -284,7 +284,7 @@ fn compaction_drops_aborted_records_and_waits_for_open_transactions() {
     writer.step(Begin, 2);
     writer.write(2, "a4");
     let fleet = &brokers.fleet;
-    fleet.run("log alter t-0 --compact --max-compaction-lag 1ms --yes");
+    fleet.run("topic alter t -c cleanup.policy=compact,delete -c max.compaction.lag.ms=1 --yes");
     // The last marker and the open transaction are still in the main log.
     eventually("it is cleaned", || consume(&mut raw, 0, 1) == [0, 6, 7, 8]);
     assert_eq!(fleet.run("read t-0"), "a1\nb3\n");

@@ -106,7 +106,7 @@ fn large_records_pass_through_every_feature() {
     assert_eq!(super::compaction::offset_at(raw, 5_000), 2);
     let page = get_json(&http, "/api/records?log=t-0");
     assert_eq!(page["records"][1]["value"]["size"], 24 << 20);
-    fleet.run("log trim t-0 --before 2");
+    fleet.run("log trim t-0 --before 2 --yes");
 
     // The kept log takes large records whether or not they compress.
     let compact = "-c cleanup.policy=compact -c max.compaction.lag.ms=1";
@@ -175,11 +175,11 @@ fn large_records_wait_for_the_upgrade_from_0_1_2() {
             fleet.kill("n1");
         }
     }
-    fleet.run("topic alter wide --partitions 2");
+    fleet.run("topic alter wide --partitions 2 --yes");
     fleet.run("topic alter wide -c flush.ms=5");
     let (raw, wide) = (&mut Raw::connect(&broker), keyed(&noise(1, 70_000), "wide"));
     assert_eq!(send(raw, "t", wide.clone(), 0).0, Code::MessageTooLarge.code());
-    fleet.run("cluster upgrade");
+    fleet.run("cluster upgrade --yes");
     fleet.run(raise);
     assert_eq!(send(raw, "t", wide, 0), (0, 0));
     fleet.run("append t-0 --count 1 --size 2MiB");
@@ -200,6 +200,6 @@ fn the_size_of_a_log_includes_a_large_first_record() {
     has_about(5);
     fleet.run("append big --count 2 --size 3MiB");
     has_about(11);
-    fleet.run("log trim big --before 1");
+    fleet.run("log trim big --before 1 --yes");
     has_about(6);
 }

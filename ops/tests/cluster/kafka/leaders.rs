@@ -146,7 +146,7 @@ fn a_consumer_reads_in_its_rack(racks: &Racks) {
     });
     assert_eq!(records(&read(&mut follower, &request)).len(), 2);
     // Clients reset their offset only if the leader refuses it.
-    racks.brokers.fleet.run("log trim t-0 --before 1");
+    racks.brokers.fleet.run("log trim t-0 --before 1 --yes");
     for offset in [0, 500] {
         let found = read(&mut leader, &racks.fetch(offset, "n3"));
         let told = (found.error_code, found.preferred_read_replica.0);

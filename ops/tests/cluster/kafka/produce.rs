@@ -36,7 +36,7 @@ fn a_producer_that_the_log_does_not_know_starts_at_any_sequence() {
         assert_eq!(result.error_code, Code::OutOfOrderSequenceNumber.code());
     }
     assert_eq!(brokers.fleet.run("read t-0"), "3\n4\n5\n");
-    brokers.fleet.run("log trim t-0 --before 2");
+    brokers.fleet.run("log trim t-0 --before 2 --yes");
     eventually("the start offset is reported", || {
         raw.produce("t", 0, record("x")).log_start_offset == 2
     });

@@ -70,7 +70,7 @@ fn a_topic_of_the_longest_name_keeps_its_settings_and_records_over_a_restart() {
     }
     assert_eq!(alter(&mut raw, &name, "preallocate", "TRUE"), 0);
     assert_eq!(alter(&mut raw, &name, "flush.messages", ""), 0);
-    brokers.fleet.run(&format!("log alter {name}-0 --retain-size 5000 --yes"));
+    brokers.fleet.run(&format!("topic alter {name} -c retention.bytes=5000 --yes"));
 
     brokers.restart_all();
     brokers.fleet.await_health();

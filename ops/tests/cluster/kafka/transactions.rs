@@ -238,7 +238,7 @@ fn transactions_survive_the_loss_of_the_coordinator_and_of_a_leader() {
         ["ending", "open", "replaced"].map(|id| Producer::new(&brokers, id, LONG_TIMEOUT_MS));
     replaced.begin(&brokers, "replaced", 9);
     open.begin(&brokers, "open", 2);
-    let seek = "consumer seek g --topic t --to start";
+    let seek = "consumer seek g --topic t --to start --yes";
     brokers.fleet.fails(5, seek, "offsets in an open transaction");
     ending.begin(&brokers, "ending", 1);
     Producer::new(&brokers, "abandoned", 5000).add(&brokers);
@@ -284,7 +284,7 @@ fn an_operator_aborts_a_whole_transaction_and_cannot_leave_one_without_an_end() 
     let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
     producer.begin(&brokers, "orphaned", 1);
     let delete = "log delete __kafka_groups --yes";
-    for command in [delete, "log trim __kafka_groups --before 1"] {
+    for command in [delete, "log trim __kafka_groups --before 1 --yes"] {
         brokers.fleet.fails(5, command, "open transactions in t-0");
     }
     // A program can still trim the log, and so can retention.

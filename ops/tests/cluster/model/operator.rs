@@ -330,7 +330,7 @@ impl<'a> Operator<'a> {
         self.cluster.fleet().running.remove(&name).unwrap().end();
         self.serve(&name);
         if self.old_nodes.is_empty() {
-            self.run("cluster upgrade");
+            self.run("cluster upgrade --yes");
             self.world.has_old_nodes.store(false, Ordering::Relaxed);
             self.world.count(Count::Upgrades);
             self.tier_whole_topic();
@@ -358,20 +358,18 @@ impl<'a> Operator<'a> {
         let world = self.world;
         world.note(format_args!("alter {topic} to {settings:?}"));
         logs.iter().for_each(|it| world.reference().log(it).begin_change(settings));
-        let aligns = logs.len() > 1 && self.old_nodes.is_empty() && binary() == current();
-        if aligns {
+        let differs = logs.len() > 1 && self.old_nodes.is_empty() && binary() == current();
+        if differs {
             self.run(&format!("log alter {} --max-record-size 20MiB", logs[1]));
         }
         self.run(&format!("topic alter {topic} {} --yes", settings.flags()));
-        if aligns {
+        if differs {
             self.heal();
-            eventually("the partitions have one limit", || {
-                let mut limit = |log: &str| {
-                    let described = self.cluster.fleet().json(&format!("log describe {log}"));
-                    described["max_record_size_bytes"].clone()
-                };
-                limit(logs[0]) == limit(logs[1])
+            eventually("the partition keeps the limit that the change has not named", || {
+                let described = self.cluster.fleet().json(&format!("log describe {}", logs[1]));
+                described["max_record_size_bytes"] == 20 << 20
             });
+            self.level_record_sizes(topic);
         }
         logs.iter().for_each(|it| world.reference().log(it).finish_change());
     }
@@ -399,7 +397,7 @@ impl<'a> Operator<'a> {
         let (topic, index) = partition_of(name);
         let args = match self.old_nodes.is_empty() && self.rng.bool() {
             true => format!("topic trim {topic} -p {index} --before {before} --yes"),
-            false => format!("log trim {name} --before {before}"),
+            false => format!("log trim {name} --before {before} --yes"),
         };
         self.run(&args);
         self.world.count(Count::Trims);
@@ -432,7 +430,16 @@ impl<'a> Operator<'a> {
         let fleet = self.cluster.fleet();
         fleet.run(&format!("log create {} --wait --timeout 60s", logs[0]));
         assert_eq!(fleet.json(&describe)["settings"], given);
-        fleet.run(&format!("topic alter {topic} --yes --timeout 60s"));
+        self.level_record_sizes(topic);
+    }
+
+    /// Gives all partitions the topic's limit for records again.
+    fn level_record_sizes(&mut self, topic: &str) {
+        let described = self.cluster.fleet().json(&format!("topic describe {topic} --timeout 60s"));
+        self.run(&match described["settings"]["max.message.bytes"].as_str() {
+            Some(size) => format!("topic alter {topic} -c max.message.bytes={size}"),
+            None => format!("topic alter {topic} --reset max.message.bytes"),
+        });
     }
 
     fn await_unlisted(&mut self, topic: &str) {

@@ -75,10 +75,11 @@ fn a_revocation_stops_a_waiting_fetch_and_needs_no_disk() {
     let catalog = fleet.dir("n1").join("catalog");
     std::fs::remove_file(&catalog).unwrap();
     succeed(command("mkfifo", "").arg(catalog), "");
-    let deleted = fleet.json("user delete carol --yes");
+    let deleted = fleet.output("user delete carol --yes -o json");
     fleet.fails(8, "read a --tls-cert certs/carol.crt", "carol");
     // The node would forget the change in a restart.
-    assert_eq!(deleted["unconfirmed_nodes"], json!(["n1"]));
+    assert_eq!(deleted.status.code(), Some(6));
+    assert_eq!(ringwood_testing::json(&deleted)["unconfirmed_nodes"], json!(["n1"]));
 }
 
 #[test]

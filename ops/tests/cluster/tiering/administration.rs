@@ -90,7 +90,7 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
     // The copy starts first.
     swap(&mut fleet);
     fleet.await_records("a", "1\n");
-    fleet.run("log trim a --before 1");
+    fleet.run("log trim a --before 1 --yes");
     eventually("the copy knows what it is", || {
         assert_eq!(objects(&archive, ".").len(), 1);
         let status = fleet.output("status");
@@ -109,7 +109,7 @@ fn no_copy_of_a_cluster_deletes_while_the_owner_of_the_archive_is_in_doubt() {
     fleet.await_alarm("another copy of this cluster has used");
     swap(&mut fleet);
     archive_line(&fleet, "3");
-    fleet.run("log trim a --before 3");
+    fleet.run("log trim a --before 3 --yes");
     fleet.await_alarm("nothing is deleted");
     assert!(objects(&archive, ".").len() >= 2);
     fleet.run("cluster set --take-over-archive --yes");
@@ -136,7 +136,7 @@ fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
     fleet.serve("n1", &listen);
     archive_line(&fleet, "3");
     assert!(fleet.run("log delete a --dry-run").contains("wait until"));
-    fleet.run("log trim a --before 3");
+    fleet.run("log trim a --before 3 --yes");
     await_waiting_deletions(&fleet);
     eventually("the new object goes", || objects(&archive, ".") == old);
     let sizes = old.iter().map(|it| archive.join(it).metadata().unwrap().len());
@@ -146,7 +146,7 @@ fn after_a_start_only_new_objects_are_deleted_until_the_grace_period_ends() {
     let description = archive.join(description.unwrap());
     let starts_at_3 = || std::fs::read_to_string(&description).unwrap().contains("\"start\":3");
     assert!(!starts_at_3());
-    fleet.run("cluster set --archive-grace 1s");
+    fleet.run("cluster set --archive-grace 1s --yes");
     eventually("the new start is stored", starts_at_3);
     eventually("the others go", || objects(&archive, ".").is_empty());
 
@@ -285,12 +285,12 @@ fn a_restore_from_an_archive_follows_its_last_owner_and_reports_a_corrupt_end() 
     other["claim"] = 2.into();
     std::fs::write(names.join("9"), other.to_string()).unwrap();
     let restore = format!("backup restore-log {} a --from-archive --id {folder}", lost.url());
-    for it in objects(&lost, ".").iter().filter(|it| it.contains("/0000000000-")) {
-        let rival = format!("{}{:016x}", &it[..it.len() - 16], 7);
-        std::fs::copy(lost.join(it), lost.join(rival)).unwrap();
-    }
-    let report = fleet.json(&format!("{restore} --as b")).to_string();
-    assert!(report.contains("a second version"), "{report}");
+    let first = objects(&lost, ".").into_iter().find(|it| it.contains("/0000000000-")).unwrap();
+    let rival = lost.join(format!("{}{:016x}", &first[..first.len() - 16], 7));
+    std::fs::copy(lost.join(first), &rival).unwrap();
+    fleet.fails(4, &format!("{restore} --as b"), "a second version");
+    std::fs::remove_file(rival).unwrap();
+    fleet.run(&format!("{restore} --as b"));
     assert_eq!(fleet.run("read b"), "1\n2\n");
     truncate(&lost.join(objects(&lost, ".").last().unwrap()));
     fleet.fails(4, &format!("{restore} --as c"), "is corrupt");

@@ -11,7 +11,6 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
 use ringwood_core::catalog::in_sync_warning;
-use ringwood_core::topology::Level;
 use ringwood_net::client::admin::LogOptions;
 
 use crate::cluster::Cluster;
@@ -127,11 +126,8 @@ fn check_edits(edits: &[Edit], replaces: bool) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a change that sets nothing new may still give a partition the settings of the first.
-async fn needs_alignment(cluster: &Cluster, topic: &str) -> Result<bool, Error> {
-    if cluster.topology().level < Level::V6 {
-        return Ok(false);
-    }
+/// Whether a partition has other settings than the first, which are those that the topic reports.
+async fn has_unlike_partitions(cluster: &Cluster, topic: &str) -> Result<bool, Error> {
     let first = cluster.partition(topic, 0).await?;
     for index in 1..cluster.logs_of(topic)?.len() as i32 {
         let partition = cluster.partition(topic, index).await?;
@@ -175,10 +171,13 @@ pub(crate) async fn alter_configs(
             let base = if replaces { settings::defaults::only(&old) } else { old.clone() };
             let planner = cluster.planner();
             let new = planner.edit(base, &edits)?;
-            if new == old && !needs_alignment(cluster, &name).await? {
+            // A request that replaces all settings repeats those that it has read, and does not mean to set them.
+            let sets_all = !replaces && has_unlike_partitions(cluster, &name).await?;
+            if new == old && !sets_all {
                 return Ok(());
             }
-            let change = planner.alter(cluster.logs_of(&name)?, None, &old, &new);
+            let named = if sets_all { &edits[..] } else { &[] };
+            let change = planner.alter(cluster.logs_of(&name)?, None, &old, &new, named);
             cluster.change(user, &change, is_dry_run).await
         };
         let mut result = AlterConfigsResourceResponse::default();

@@ -1,7 +1,7 @@
 //! Kafka's topic settings: their defaults, their valid values, and what Ringwood does for them.
 //!
 //! The catalog stores them as text with the topic's first partition. Retention and compaction are
-//! also properties of each log, which `log alter` can change, so they are read back from there.
+//! also properties of each log, which a recovery can lift, so they are read back from there.
 
 pub(crate) mod defaults;
 pub(crate) mod tiering;
@@ -9,7 +9,7 @@ pub(crate) mod tiering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringwood_core::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
+use ringwood_core::limits::{LARGE_PLAIN_SIZE_MAX, LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX};
 use ringwood_core::log::block::batch::SIZE_MAX;
 use ringwood_core::topology::{Compaction, Log, Retention, Tiering, replication_factor};
 use ringwood_net::client::Message;
@@ -261,6 +261,27 @@ fn reconcile_number(settings: &mut Settings, name: &str, limit: Option<u64>, uni
     }
 }
 
+/// Refuses a value of the right kind that Kafka refuses, or that promises what Ringwood does not do.
+fn check_value(name: &str, value: &str) -> Result<(), String> {
+    match (name, value) {
+        ("compression.gzip.level", "0") => Err("must be -1, or 1 to 9".into()),
+        ("max.decompressed.message.bytes", _)
+            if value.parse().is_ok_and(|size: usize| size < LARGE_PLAIN_SIZE_MAX) =>
+        {
+            Err(format!(
+                "must be at least {LARGE_PLAIN_SIZE_MAX}, the fixed limit of a decompressed batch; leave it unset"
+            ))
+        }
+        ("remote.log.delete.on.disable", "true") => Err(
+            "must be false, because archived records stay when tiering is turned off; delete them by retention or a trim".into(),
+        ),
+        ("unclean.leader.election.enable", "true") => Err(
+            "must be false, because only a majority elects a leader; without one, see 'ringwood recover --help'".into(),
+        ),
+        _ => Ok(()),
+    }
+}
+
 /// Validates and applies edits.
 pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, Error> {
     for Edit { name, operation, value } in edits {
@@ -281,10 +302,8 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
             _ => return Err(invalid("can only be set or reset")),
         };
         let value = kind.normalise(&value).map_err(|why| invalid(&why))?;
-        match (name.as_str(), value.as_str()) {
-            ("compression.gzip.level", "0") => return Err(invalid("must be -1, or 1 to 9")),
-            _ => settings.insert(name.clone(), value),
-        };
+        check_value(name, &value).map_err(|why| invalid(&why))?;
+        settings.insert(name.clone(), value);
     }
     if number(&settings, LAG_MAX_MS).is_some_and(|max| number(&settings, LAG_MIN_MS) > Some(max)) {
         return Err(Error::new(
@@ -295,19 +314,20 @@ pub(crate) fn edit(mut settings: Settings, edits: &[Edit]) -> Result<Settings, E
     Ok(settings)
 }
 
-/// What a change of settings does to each of the topic's logs. A limit that does not change is left
-/// alone, so that a log without one keeps following its nodes' `--retain` flags.
-pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
+/// What a change of settings does to each of the topic's logs. It sets what differs between `old` and `new`, and
+/// what is `named`. The logs keep everything else, also where they differ from each other.
+pub(crate) fn log_options(old: &Settings, new: &Settings, named: &[Edit]) -> LogOptions {
+    let is_named = |name: &str| named.iter().any(|edit| edit.name == name);
     let ((compacted, deleted), (compacts, deletes)) = (policy(old), policy(new));
     let changed = |name: &str| {
         let applies = |deletes: bool| deletes || !is_retention(name);
         let value = defaults::value(new, name).filter(|_| applies(deletes));
         let differs = defaults::value(old, name).filter(|_| applies(deleted)) != value;
-        // A policy without `delete` also overrides the nodes' flags.
-        (differs || applies(deleted) && !applies(deletes)).then(|| value.and(number(new, name)))
+        let is_lifted = !applies(deletes) && (applies(deleted) || is_named(CLEANUP_POLICY));
+        (differs || is_lifted || is_named(name)).then(|| value.and(number(new, name)))
     };
     let mut options = LogOptions::default();
-    if compacts != compacted {
+    if compacts != compacted || is_named(CLEANUP_POLICY) {
         options = options.compact(compacts);
     }
     if let Some(millis) = changed(DELETE_RETENTION_MS) {
@@ -339,7 +359,7 @@ pub(crate) fn log_options(old: &Settings, new: &Settings) -> LogOptions {
     if let Some(bytes) = changed("segment.bytes") {
         options = options.segment_size(bytes);
     }
-    tiering::log_options(options, old, new)
+    tiering::log_options(options, old, new, is_named)
 }
 
 /// Below feature level 2, the catalog stores only retention. This removes the other settings that
@@ -449,6 +469,33 @@ fn check_size(size: usize, max: u64) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_that_promises_what_is_not_done_is_refused_unless_it_is_only_stored() {
+        for (name, refused, accepted) in [
+            ("max.decompressed.message.bytes", "33554431", "33554432"),
+            ("remote.log.delete.on.disable", "TRUE", "false"),
+            ("unclean.leader.election.enable", "true", "false"),
+        ] {
+            let set = |value| edit(Settings::new(), &[Edit::new(name, Some(value))]);
+            assert_eq!(set(refused).unwrap_err().0, Code::InvalidConfig);
+            set(accepted).unwrap();
+            let stored = Settings::from([(name.into(), refused.into())]);
+            edit(stored, &[Edit::new("flush.ms", Some("1"))]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_named_setting_reaches_all_logs_although_the_first_has_it() {
+        let set = Settings::from([(RETENTION_MS.into(), "1000".into())]);
+        let options = |name| log_options(&set, &set, &[Edit::new(name, None)]);
+        let unset = LogOptions::default();
+        assert_eq!(options("flush.ms"), unset);
+        assert_eq!(options(RETENTION_MS), unset.retain_for(Some(Duration::from_secs(1))));
+        assert_eq!(options(RETENTION_BYTES), unset.retain_size(None));
+        assert_eq!(options(CLEANUP_POLICY), unset.compact(false));
+        assert_eq!(options(tiering::ENABLE), unset.tier(false));
+    }
 
     #[test]
     fn defaults_are_valid_and_accepted_values_are_stable() {

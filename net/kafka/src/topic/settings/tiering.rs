@@ -58,14 +58,23 @@ pub(super) fn reconcile(settings: &mut Settings, log: Tiering) {
 }
 
 /// The local limits are only stored while tiering is off.
-pub(super) fn log_options(options: LogOptions, old: &Settings, new: &Settings) -> LogOptions {
-    let of = |it| is_on(it).then(|| (number(it, LOCAL_BYTES), number(it, LOCAL_MS)));
-    match of(new) {
-        limits if limits == of(old) => options,
-        Some((bytes, millis)) => options
-            .tier(true)
-            .retain_local_size(bytes)
-            .retain_locally_for(millis.map(Duration::from_millis)),
-        None => options.tier(false),
+pub(super) fn log_options(
+    mut options: LogOptions,
+    old: &Settings,
+    new: &Settings,
+    is_named: impl Fn(&str) -> bool,
+) -> LogOptions {
+    let switches = is_on(old) != is_on(new) || is_named(ENABLE) || is_named(COPY_DISABLE);
+    if switches {
+        options = options.tier(is_on(new));
     }
+    let changes =
+        |name| is_on(new) && (switches || is_named(name) || number(old, name) != number(new, name));
+    if changes(LOCAL_BYTES) {
+        options = options.retain_local_size(number(new, LOCAL_BYTES));
+    }
+    if changes(LOCAL_MS) {
+        options = options.retain_locally_for(number(new, LOCAL_MS).map(Duration::from_millis));
+    }
+    options
 }

@@ -133,9 +133,9 @@ fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
         eventually(cause, || std::fs::read_to_string(&log).unwrap().contains(cause));
     }
 
-    fleet.run("cluster upgrade");
+    fleet.run("cluster upgrade --yes");
     eventually("the member joins", || raw.call(1, &join("m")).error_code == 0);
     fleet.binary = old;
     assert_eq!(fleet.json("consumer describe g")["members"], json!(["m"]));
-    fleet.fails(5, "consumer seek g --topic t --to end", "member");
+    fleet.fails(5, "consumer seek g --topic t --to end --yes", "member");
 }

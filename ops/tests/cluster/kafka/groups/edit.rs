@@ -15,9 +15,9 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     let timed =
         (0..6).map(|it| format!("{{\"text\":\"\",\"timestamp_ms\":{}}}\n", it * 10u64.pow(12)));
     fleet.feed("topic produce t --input json", &String::from_iter(timed));
-    fleet.run("log trim t-0 --before 1");
+    fleet.run("log trim t-0 --before 1 --yes");
     // The log of groups does not exist yet.
-    fleet.run("consumer seek g --topic t --to 3");
+    fleet.run("consumer seek g --topic t --to 3 --yes");
     assert_eq!(member("g").offsets(), ["t=3"]);
     let mut busy = member("busy");
     busy.join_and_sync("all");
@@ -31,15 +31,15 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     for (target, offset) in
         [("--by -1", 2), ("--by 1k", 6), ("--to start", 1), ("--to-time @3500000000", 4)]
     {
-        fleet.run(&format!("consumer seek g {target}"));
+        fleet.run(&format!("consumer seek g {target} --yes"));
         assert_eq!(member("g").offsets(), [format!("t={offset}")], "{target}");
     }
     for (args, cause) in [
-        ("consumer seek busy --to start", "has members"),
+        ("consumer seek busy --to start --yes", "has members"),
         ("consumer delete busy --yes", "has members"),
-        ("consumer seek g --to 7", "past the end"),
-        ("consumer seek g --by 1 --topic u", "no offset"),
-        ("consumer seek typo --to end", "no consumer group"),
+        ("consumer seek g --to 7 --yes", "past the end"),
+        ("consumer seek g --by 1 --topic u --yes", "no offset"),
+        ("consumer seek typo --to end --yes", "no consumer group"),
         ("consumer delete g", "--yes"),
     ] {
         fleet.fails(5, args, cause);
@@ -64,7 +64,7 @@ fn only_a_group_without_members_is_changed_and_the_others_go_on() {
     // Without a listener, the command writes to the log.
     brokers.fleet.running.remove("n1").unwrap().end();
     brokers.fleet.serve("n1", "");
-    brokers.fleet.run("consumer seek g --topic t --to 5");
+    brokers.fleet.run("consumer seek g --topic t --to 5 --yes");
     brokers.restart_all();
     let mut tool = Member::new(brokers.connect("n1"), "g", None);
     assert_eq!(tool.offsets(), ["t=5"]);
@@ -82,7 +82,7 @@ fn a_paused_coordinator_cannot_undo_a_seek() {
     fleet.signal(&old, Signal::STOP);
     let others = fleet.addresses.iter().filter(|it| *it.0 != old);
     let others = Vec::from_iter(others.map(|it| it.1.as_str())).join(",");
-    let seek = format!("consumer seek g --to end --endpoints {others}");
+    let seek = format!("consumer seek g --to end --endpoints {others} --yes");
     eventually("the seek succeeds", || fleet.succeeds(&seek));
     fleet.signal(&old, Signal::CONT);
     assert!(stale.commit(9, "t", 2).is_err());

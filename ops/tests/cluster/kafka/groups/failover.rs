@@ -147,7 +147,7 @@ fn a_coordinator_of_release_0_1_2_keeps_its_role_until_it_stops() {
     move_log(&brokers, new);
     std::thread::sleep(std::time::Duration::from_millis(500));
     assert_eq!(holders(&brokers), token);
-    brokers.fleet.run("consumer seek g --to 2");
+    brokers.fleet.run("consumer seek g --to 2 --yes");
 
     for name in NAMES.into_iter().filter(|it| *it != new) {
         upgrade(&mut brokers, name);
@@ -160,6 +160,6 @@ fn a_coordinator_of_release_0_1_2_keeps_its_role_until_it_stops() {
     move_log(&brokers, &old);
     assert_eq!(offsets(&brokers, &old), ["t=2"]);
     brokers.fleet.binary = released;
-    brokers.fleet.run("consumer seek g --to 3");
+    brokers.fleet.run("consumer seek g --to 3 --yes");
     assert_eq!(offsets(&brokers, &old), ["t=3"]);
 }

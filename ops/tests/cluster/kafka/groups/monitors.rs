@@ -60,7 +60,7 @@ fn a_monitor_follows_commits_past_the_records_of_transactions_and_a_trim() {
     let counts = topics.iter().map(|it| (it.topic.as_str(), records(&it.partitions[0]).len()));
     assert_eq!(Vec::from_iter(counts), [(TOPIC, 0), ("t", 1)]);
 
-    brokers.fleet.run(&format!("log trim __kafka_groups --before {}", next / 32));
+    brokers.fleet.run(&format!("log trim __kafka_groups --before {} --yes", next / 32));
     assert_eq!(read(&mut monitor, 0), (vec![("g".into(), 2)], end));
     let beyond = monitor.call(12, &fetch(TOPIC, &[end + 1000], 100));
     let code = beyond.responses[0].partitions[0].error_code;

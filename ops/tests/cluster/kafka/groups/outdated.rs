@@ -93,7 +93,7 @@ fn cause(event: &str, brokers: &mut Brokers, topics: &[String]) {
         }
         fleet.serve("n2", "");
         brokers.serve("n1");
-        return drop(brokers.fleet.run("log accept-loss --all"));
+        return drop(brokers.fleet.run("log accept-loss --all --yes"));
     }
     if event == "archive" {
         let other = Fleet::start(1, "--logs a --shards 1");
@@ -254,7 +254,7 @@ fn a_commit_for_an_added_partition_is_not_outdated() {
         brokers.fleet.run(&format!("topic {args}"));
     }
     let mut group = group_of(&brokers, "range", "consumer");
-    brokers.fleet.run("topic alter t -p 2");
+    brokers.fleet.run("topic alter t -p 2 --yes");
     let (epoch, it) = (group.member.generation, &mut group.member);
     eventually("it has both partitions", || {
         let request = join("m").with_group_id(text(it.group)).with_subscribed_topic_names(None);

@@ -67,7 +67,7 @@ fn all_logs_are_cut_again_if_a_trim_overtakes_one_with_transactions() {
     let create = std::thread::spawn(move || succeed(&mut create, ""));
     uploads.recv_timeout(HANG_TIMEOUT).unwrap();
     commit("second", 2);
-    brokers.fleet.run("log trim t-1 --before 2");
+    brokers.fleet.run("log trim t-1 --before 2 --yes");
     drop(resume);
     create.join().unwrap();
 

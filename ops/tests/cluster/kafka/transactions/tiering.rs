@@ -111,6 +111,18 @@ fn a_topic_is_read_around_lost_objects_and_restored_from_its_archive_alone() {
         }
     }
     assert_eq!(fleet.run("read t-0 --count 1"), "first\n");
-    let report = other.json(&format!("{restore} --as u"));
-    assert!(report["warnings"].to_string().contains("below 4 are left out"), "{report}");
+    other.fails(4, &format!("{restore} --as u"), "has a gap before offset 4");
+    assert!(!other.succeeds("topic describe u"));
+    for name in archive.list(".") {
+        if name.contains("/0000000000-") || name.contains("/0000000001-") {
+            std::fs::remove_file(archive.join(name)).unwrap();
+        }
+    }
+    other.run(&format!("{restore} --as u"));
+    assert_eq!(other.json("log describe u-0")["first_offset"], "4");
+
+    // Without its name, the last partition would be left out.
+    let names = archive.list(".").into_iter().filter(|it| it.contains("/names/"));
+    std::fs::remove_file(archive.join(names.max().unwrap())).unwrap();
+    other.fails(4, &format!("{restore} --as v"), "may be a partition");
 }

@@ -151,7 +151,7 @@ impl Operator<'_> {
     /// It runs beside a backup.
     pub(super) fn prune(&mut self) {
         self.world.note("prune the backups");
-        let args = format!("backup prune {} --keep 2", self.location());
+        let args = format!("backup prune {} --keep 2 --yes", self.location());
         let report = self.cluster.fleet().json(&args);
         let deleted = report["deleted"].as_array().unwrap();
         self.backups.retain(|backup| deleted.iter().all(|it| *it != backup.id));

@@ -24,7 +24,7 @@ final class Settings extends Suite {
             local.retention.bytes 1000 -3
             local.retention.ms 1000 -3
             max.compaction.lag.ms 9000 0
-            max.decompressed.message.bytes 500000 0 2147483640
+            max.decompressed.message.bytes 50000000 500000 0 2147483640
             max.message.bytes 500000 -1 1.5
             message.timestamp.after.max.ms 0 -1
             message.timestamp.before.max.ms 0 -1
@@ -36,7 +36,7 @@ final class Settings extends Suite {
             remote.copy.lag.bytes 0 -2
             remote.copy.lag.ms 10 -2
             remote.log.copy.disable true 0
-            remote.log.delete.on.disable true 0
+            remote.log.delete.on.disable false true 0
             remote.storage.enable false true
             retention.bytes 123456789 1GB
             retention.ms 123456789 -2 9223372036854775808
@@ -44,7 +44,7 @@ final class Settings extends Suite {
             segment.index.bytes 4 3
             segment.jitter.ms 10 -1
             segment.ms 1234567 0
-            unclean.leader.election.enable true maybe
+            unclean.leader.election.enable false true maybe
             """;
     private static final String THROTTLED = "leader.replication.throttled.replicas";
 
