@@ -127,7 +127,7 @@ impl<'a> Operator<'a> {
         if has_level_6 && (count > 1 || self.rng.bool()) {
             // The topic's own retention overrides that default, and no existing topic may take it.
             self.run(&format!(
-                "cluster set --topic-partitions {count} --topic-max-record-size {size_max} --topic-retain-for 1s"
+                "cluster set --topic-partitions {count} --topic-max-record-size {size_max}B --topic-retain-for 1s"
             ));
             own_flags.clear();
         }
