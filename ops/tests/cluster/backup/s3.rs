@@ -343,7 +343,7 @@ fn listings_may_fail_and_lag_and_prune_deletes_in_bulk_and_reports_versions() {
     assert!(!run("prune", "--keep 1 --dry-run").contains("versions"));
     change(&|it| it.is_versioned = true);
     mock.take_requests();
-    assert!(run("prune", "--keep 1").contains("frees no space"));
+    assert!(run("prune", "--keep 1 --yes").contains("frees no space"));
     let requests = mock.take_requests();
     assert!(requests.iter().all(|it| it.method != "DELETE" || it.path.contains("manifests")));
     change(&|it| assert_eq!(it.objects.keys().filter(|it| it.contains("logs/")).count(), 20));
