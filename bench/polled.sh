@@ -18,7 +18,7 @@ trap 'jobs -p | xargs -r kill 2>/dev/null || true; wait; rm -rf "$home"' EXIT
 export RINGWOOD_ENDPOINTS=${RINGWOOD_ADDRESS:-127.0.0.1:7451}
 "$ringwood" init "$home/n1" --cluster polled --node n1 --voters "n1=$RINGWOOD_ENDPOINTS" --logs log-0 &>/dev/null
 
-load() { "$ringwood" bench --closed --warmup 1s --duration "${2:-10s}" -o json --concurrency "$1"; }
+load() { "$ringwood" bench --log log-0 --closed --warmup 1s --duration "${2:-10s}" -o json --concurrency "$1"; }
 
 # measure FLOOR [SERVE_ARGS...]
 measure() {

@@ -14,11 +14,10 @@
 //! producer of one log) is polled, and one wake-up collects a whole batch.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ use crate::ledger::Ledger;
 use crate::offer::Target;
 use crate::payload::Payload;
 use crate::schedule::{Arrivals, Schedule, Window, after};
-use crate::stamp::{STAMP_SIZE, stamp};
+use crate::stamp::stamp;
 use crate::tally::Tally;
 use crate::wait::{Spinner, Timer};
 
@@ -396,24 +395,11 @@ impl Source {
     }
 }
 
-/// The same bytes in every run, so that a later run can recognise the records.
+/// The same bytes in every run.
 fn random_bytes(size: usize) -> Vec<u8> {
     let mut bytes = vec![0; size];
     ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut bytes);
     bytes
-}
-
-/// Whether a run made this record. One of less than 24 bytes cannot be recognised.
-#[doc(hidden)]
-#[must_use]
-pub fn is_generated(record: &[u8]) -> bool {
-    const SIZE: usize = 8;
-    static PIECES: LazyLock<HashSet<Vec<u8>>> = LazyLock::new(|| {
-        let bytes = random_bytes(SOURCE_SIZE + STAMP_SIZE + SIZE);
-        bytes.windows(SIZE).map(Vec::from).collect()
-    });
-    let piece = record.get(STAMP_SIZE..STAMP_SIZE + SIZE);
-    piece.is_some_and(|piece| PIECES.contains(piece))
 }
 
 /// CPU time of the calling thread.
@@ -639,9 +625,6 @@ mod tests {
             let source = Source::new(vec![size]);
             assert!((0..1_000).all(|number| source.record(number).len() == size));
         }
-        let source = Source::new(vec![24, 5_000]);
-        assert!((0..70_000).all(|number| is_generated(&source.record(number))));
-        assert!(!is_generated(&[0; 256]) && !is_generated(b"{}"));
         let source = Source::new(vec![3, 1, 2]);
         let sizes: Vec<usize> = (0..5).map(|number| source.record(number).len()).collect();
         assert_eq!(sizes, [3, 1, 2, 3, 1]);

@@ -27,14 +27,14 @@ from clusters import (
 )
 
 SATURATED = "--closed --concurrency 16384"
+# Each load's number of logs, and its flags.
 LOADS = {
-    "1": SATURATED,
-    **{f"{it}": f"{SATURATED} --logs {it}" for it in (12, 30, 100, 1000, 10000)},
-    **{f"{it}-1KiB": f"{SATURATED} --logs {it} --payload 1KiB" for it in (1, 12, 30, 100, 1000)},
-    "failover": f"{SATURATED} --logs 1000",
-    "producers": f"{SATURATED} --producers 200",
-    "large": "--closed --concurrency 1024 --payload 16KiB",
-    "moderate": "--rate 80000",
+    **{f"{it}": (it, SATURATED) for it in (1, 12, 30, 100, 1000, 10000)},
+    **{f"{it}-1KiB": (it, f"{SATURATED} --payload 1KiB") for it in (1, 12, 30, 100, 1000)},
+    "failover": (1000, SATURATED),
+    "producers": (1, f"{SATURATED} --producers 200"),
+    "large": (1, "--closed --concurrency 1024 --payload 16KiB"),
+    "moderate": (1, "--rate 80000"),
 }
 # Idle nodes copy the rest of their journals within this time. Those bytes count too.
 SETTLE_SECONDS = 4
@@ -82,10 +82,12 @@ def measure(args: argparse.Namespace, binary: str, load: str) -> dict[str, float
         cluster = start_ringwood(stack, home, args.port, binary, 1, args.serve_flags.split())
         client = [args.ringwood[0], f"--endpoints={endpoints}", "--timeout=60s"]
         await_health(client)
-        run([*client, "log", "create", "log-0"])
-        bench = [*client, "bench", *LOADS[load].split(), "--warmup=0s", "--output=json"]
-        bench += [] if "--logs" in bench else ["--log=log-0"]
-        # Creates the other logs, and waits for their leaders.
+        log_count, flags = LOADS[load]
+        logs = [f"log-{it}" for it in range(log_count)]
+        # Scratch logs would be created and deleted within the measurement.
+        run([*client, "log", "create", *logs, "--yes", "--wait"])
+        await_health(client)
+        bench = [*client, "bench", *flags.split(), f"--log={','.join(logs)}", "--warmup=0s", "--output=json"]
         run([*bench, "--duration=100ms"])
         written, cpu = device_bytes_written(home), cluster.cpu_seconds()
         running = stack.enter_context(ThreadPoolExecutor(1)).submit(run, [*bench, f"--duration={args.seconds}s"])

@@ -28,7 +28,7 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     let home = tempdir();
     let dev = Dev::start_sparse(home.path(), 3, &[]);
     let number = |report: &Value, name: &str| report["readers"][name].as_u64();
-    let report = measure(&dev, "--warmup 500ms --readers 2");
+    let report = measure(&dev, "--log log-0 --warmup 500ms --readers 2");
     let acked = report["acked"].as_u64().unwrap();
     let records = number(&report, "records").unwrap();
     // Each reader gets up to 750 records, including the warm-up. It may miss the last ones.
@@ -38,11 +38,11 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
     assert_eq!(report["append_to_reader"][0]["count"], 2 * acked);
 
     // Without a warm-up, the subscribers must be in place before the first record.
-    let report = measure(&dev, "--warmup 0s --scratch --logs 5 --subscribers 3");
+    let report = measure(&dev, "--warmup 0s --logs 5 --subscribers 3");
     let delivery = &report["delivery"][0];
     assert_eq!([&delivery["count"], &delivery["missing"]], [1_500, 0]);
 
-    let scan = "--warmup 0s --readers 1 --read-from start";
+    let scan = "--log log-0 --warmup 0s --readers 1 --read-from start";
     // The reader loops, so it gets more records than the log holds, unless the host stalls.
     let mut stored = 750;
     eventually("the reader reads the log more than once", || {
@@ -61,16 +61,14 @@ fn bench_readers_follow_the_end_or_loop_over_the_whole_log() {
 const SHORT: &str = "bench --rate 100 --warmup 0s --duration 100ms --timeout 60s";
 
 #[test]
-fn bench_uses_log_0_only_while_it_cannot_be_an_applications() {
-    let fleet = Fleet::start(1, "--logs log-0,a");
-    let uses_log_0 = |flags| fleet.json(&format!("{SHORT} {flags}"))["logs"][0] == "log-0";
-    assert!(uses_log_0("") && uses_log_0("--readers 1") && uses_log_0(""));
-    fleet.feed("append log-0", "an order that is as long as a record of bench\n");
-    assert!(!uses_log_0("") && !uses_log_0("--logs 2") && uses_log_0("--log log-0"));
-    fleet.change("log delete log-0");
-    fleet.run("topic create log");
-    fleet.fails(5, "check perf --slo p50=1s", "may be an application's");
-    assert!(!uses_log_0(""));
+fn bench_writes_only_to_scratch_logs_unless_it_is_given_a_log() {
+    let fleet = Fleet::start(1, "--logs log-0,log-1");
+    for flags in ["", "--scratch", "--logs 3"] {
+        assert_eq!(fleet.json(&format!("{SHORT} {flags}"))["acked"], 10);
+        assert_eq!(fleet.column("status", "logs", "end_offset"), ["0", "0"], "{flags}");
+    }
+    fleet.run(&format!("{SHORT} --log log-1"));
+    assert_eq!(fleet.column("status", "logs", "end_offset"), ["0", "10"]);
 }
 
 #[test]
@@ -103,7 +101,12 @@ fn an_interrupted_bench_prints_and_saves_a_result_that_can_be_compared() {
 #[test]
 fn bench_logs_in_to_kafka_brokers() {
     let broker = unused_address();
-    let mut fleet = secure_fleet(1, "--logs app-0", &format!("--kafka {broker}"));
+    let open = unused_address();
+    let listeners = format!(
+        "--kafka {broker} --kafka-listener open={open} --kafka-listener-logins open=plaintext"
+    );
+    let mut fleet = secure_fleet(1, "--logs app-0", &listeners);
+    fleet.fails(8, &format!("{SHORT} --kafka {open} --log app-0"), "does not speak TLS");
     fleet.run("user grant bob append --topics app");
     fleet.feed("user password bob", "correct-horse");
     let bench = format!("{SHORT} --kafka {broker} --log app-0");
@@ -300,7 +303,7 @@ fn await_frozen(nodes: &[Pid]) {
 }
 
 #[test]
-fn check_perf_appends_only_to_an_empty_or_named_log() {
+fn check_perf_appends_only_to_a_scratch_or_named_log() {
     let home = tempdir();
     let dev = Dev::start_sparse(home.path(), 3, &[]);
     // No machine meets this objective, so the check fails after its first two seconds.
@@ -310,18 +313,16 @@ fn check_perf_appends_only_to_an_empty_or_named_log() {
     let last = findings.last().unwrap();
     assert_eq!((&last["check"], &last["state"]), (&"end_to_end".into(), &"bad".into()));
     assert_eq!(report["run"]["acked"], 2_000);
-    dev.await_offsets(0, "2000", "2000");
+    dev.await_offsets(0, "0", "0");
+    assert!(!dev.run("log list").contains("ringwood-bench"));
+    assert!(dev.run("check perf --dry-run").contains("scratch log"));
 
+    // The records are trimmed from a log that was empty, and stay in any other.
+    let named = format!("{check} --log log-0");
+    dev.fails(4, &named, "trimmed afterwards");
+    dev.await_offsets(0, "2000", "2000");
     dev.run("append log-0 --count 1");
-    dev.fails(5, check, "");
-    // The check fails if it sees a log in the middle of a leader transfer.
-    eventually("a check without appends passes", || {
-        let watched = dev.output("check perf -o json");
-        assert_eq!(json(&watched)["run"], Value::Null);
-        watched.status.success()
-    });
-    dev.await_offsets(0, "2000", "2001");
-    dev.fails(4, &format!("{check} --log log-0"), "");
+    dev.fails(4, &named, "will stay");
     dev.await_offsets(0, "2000", "4001");
     assert_eq!(dev.end(Signal::TERM), Some(0));
 }
@@ -331,7 +332,8 @@ fn a_debug_build_warns_in_the_server_log_and_after_each_measurement() {
     let mut fleet = Fleet::init(1, "--logs a --shards 1");
     serve(&mut fleet, "n1", "");
     fleet.await_health();
-    let commands = ["bench reads --log a --count 100", "check perf", "doctor --dir new"];
+    let commands =
+        ["bench reads --log a --count 100", "check perf --slo p50=1s", "doctor --dir new"];
     let messages = commands.map(|args| stderr(&fleet.output(args)));
     let log = log_of(&fleet, "n1");
     for text in messages.iter().chain([&log]) {

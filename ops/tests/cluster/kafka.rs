@@ -112,9 +112,9 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         "there is no partition 0 of topic log",
     );
     brokers.fleet.fails(2, &format!("{bench} --log a"), "a does not name a partition");
-    let report = brokers
-        .fleet
-        .json(&format!("{bench} --logs 3 --rate 600 --readers 3 --subscribers 2 --timeout 60s"));
+    brokers.fleet.run("topic create log -p 3 --wait");
+    let load = "--log log-0,log-1,log-2 --rate 600 --readers 3 --subscribers 2 --timeout 60s";
+    let report = brokers.fleet.json(&format!("{bench} {load}"));
     let delivery = &report["delivery"][0];
     assert_eq!([&delivery["count"], &delivery["missing"]], [1_200, 0]);
     assert_eq!(report["durability"], "acks=all");
@@ -125,7 +125,6 @@ fn bench_writes_and_reads_over_the_kafka_protocol() {
         stored >= 600 && report["acked"] == stored && report["errors"] == 0,
         "{stored} {report}"
     );
-    // The topic exists now, and could be an application's.
     for flags in ["", "--logs 1"] {
         let line = format!("{bench} {flags} --rate 10 --timeout 60s");
         assert_ne!(brokers.fleet.json(&line)["logs"][0], "log-0");

@@ -36,8 +36,8 @@ const CONCURRENCY_MAX: u64 = 1 << 20;
 ///
 /// The default is an open loop: appends follow a fixed schedule, and latency counts from the
 /// scheduled time, which avoids coordinated omission. --closed keeps a fixed number of appends in
-/// flight instead, which understates stalls. The records stay in the log, unless it is a
-/// scratch log. Ctrl-C ends the run, and prints and saves what it has measured.
+/// flight instead, which understates stalls. The records go to a scratch log, unless --log
+/// names another. Ctrl-C ends the run, and prints and saves what it has measured.
 ///
 /// Latency rows:
 ///   response  scheduled to acknowledged
@@ -61,14 +61,14 @@ const CONCURRENCY_MAX: u64 = 1 << 20;
     after_help = "\
 Examples:
   ringwood bench --rate 20000 --duration 30s
-  ringwood bench --scratch --rate 50k
+  ringwood bench --log probes --rate 50k
   ringwood bench --closed --concurrency 1
   ringwood bench --closed --concurrency 1024 --payload 1KiB -o json | jq .acked_per_s
   ringwood bench --closed --concurrency 1024 --arrivals bursts:64
   ringwood bench --rate 20000 --arrivals poisson --seed 7 --repeats 5
   ringwood bench --sweep rate=10k..1M:x1.5 --duration 5s
   ringwood bench --payload 64..4KiB:lognormal --producers 4 --hdr-log run.hlog
-  ringwood bench --scratch --logs 100 --payload 1KiB --subscribers 4
+  ringwood bench --logs 100 --payload 1KiB --subscribers 4
   ringwood bench --rate 2000 --readers 1 --read-from start
   ringwood bench --kafka 127.0.0.1:9092 --logs 6 --closed --concurrency 4096 --readers 6
   ringwood bench --kafka 127.0.0.1:9092 --rate 2000000 --prepared 1000 --json-records --compression zstd
@@ -151,18 +151,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     pub(super) warmup: Duration,
 
-    /// Logs to append to, round-robin [default: log-0, unless an application may use it]
+    /// Logs to append to, round-robin; the records stay in them [default: a scratch log, deleted afterwards]
     #[arg(long, value_name = "LOG,..", value_delimiter = ',')]
     #[arg(value_parser = parse_log_name)]
     pub(super) log: Vec<String>,
 
-    /// Append to a new log, or to --logs N new ones, and delete them afterwards
-    ///
-    /// Without --log, this is the default with --fence, and wherever log-0 could be an application's.
-    #[arg(long, conflicts_with_all = ["log", "floor"])]
-    pub(super) scratch: bool,
+    /// No effect: this is the default without --log
+    #[arg(long = "scratch", id = "scratch", hide = true, conflicts_with_all = ["log", "floor"])]
+    _scratch: bool,
 
-    /// Append to N logs, log-0 to log-(N-1); missing ones are created
+    /// Append to N scratch logs
     #[arg(long, value_name = "N", conflicts_with_all = ["log", "floor"])]
     #[arg(value_parser = count_in::<usize>(1..=GROUP_COUNT_MAX as u64))]
     pub(super) logs: Option<usize>,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ringwood_bench::kafka::{Cluster, Login, Mechanism, Security};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
-use ringwood_ops::cli::output;
 
 use crate::command::client_tls::{bad_file, client_config};
 
@@ -65,24 +64,18 @@ pub(super) async fn open(
 ) -> Result<Cluster, Failure> {
     let tls = client_config(&global.tls)?.map(Arc::new);
     let login = sasl.login(tls.is_some())?;
-    let has_login = login.is_some();
-    let mut cluster = Cluster::new(brokers, Security { tls, login }, global.timeout());
-    let mut reached = cluster.prepare(false).await;
-    // A profile or the environment may name a certificate that is meant for the nodes' own port.
-    if let Err(error) = &reached
-        && error.kind() == ErrorKind::Unsupported
-        && !has_login
-    {
-        output::message(format!("warning: {error}, so this measures plaintext"));
-        cluster = Cluster::new(brokers, Security::default(), global.timeout());
-        reached = cluster.prepare(false).await;
-    }
-    reached.map(|()| cluster).map_err(failure)
+    let cluster = Cluster::new(brokers, Security { tls, login }, global.timeout());
+    cluster.prepare(false).await.map_err(failure)?;
+    Ok(cluster)
 }
 
 pub(super) fn failure(error: io::Error) -> Failure {
     let (exit, fix) = match error.kind() {
-        ErrorKind::NotFound => (Exit::Refused, "create it, or use --scratch"),
+        ErrorKind::NotFound => (Exit::Refused, "create it, or omit --log"),
+        ErrorKind::Unsupported => (
+            Exit::Auth,
+            "use a listener with TLS; to measure plaintext, use no TLS flags, RINGWOOD_TLS_ variables or profile",
+        ),
         ErrorKind::PermissionDenied => (
             Exit::Auth,
             "check the TLS and SASL flags, and that the user may write to the topic of --log",

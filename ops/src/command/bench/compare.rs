@@ -20,7 +20,7 @@ use ringwood_ops::cli::flags::Global;
     verbatim_doc_comment,
     after_help = "\
 Examples:
-  ringwood bench --scratch --repeats 5 -o json > before.json
+  ringwood bench --repeats 5 -o json > before.json
   ringwood bench compare before.json after.json --fail-if-worse"
 )]
 pub(crate) struct Args {

@@ -12,7 +12,7 @@ pub(super) mod parse;
 mod progress;
 mod reads;
 mod report;
-mod scratch;
+pub(super) mod scratch;
 mod target;
 
 use std::fmt::Display;
@@ -90,11 +90,9 @@ pub(crate) async fn run(mut args: Args, global: &Global) -> Result<Exit, Failure
             Connection::Kafka(brokers::open(kafka, &args.sasl, global).await?)
         }
     };
-    if args.log.is_empty() {
-        scratch::choose_logs(&connection, &mut args).await?;
-    }
     let listen = || Stop::listen().inspect(|_| exits_at_once.store(false, Ordering::SeqCst));
-    if args.scratch {
+    if args.log.is_empty() {
+        args.log = scratch::names(args.logs.unwrap_or(1));
         return scratch::run(connection, &args, global, environment, listen()?).await;
     }
     let target = Target::open(connection, &args, global).await?;

@@ -23,7 +23,7 @@ use ringwood_ops::local::children::{Children, ChildrenOptions};
 use ringwood_ops::local::home::{Scratch, addresses};
 use ringwood_ops::remote::connect;
 
-use crate::command::bench::target::{Connection, Target};
+use crate::command::bench::target::Target;
 use crate::command::bench::{self, Bench, brokers};
 use crate::command::dev;
 
@@ -273,11 +273,10 @@ async fn measure_kafka(args: &Args, global: &Global, page: &mut Page) -> Result<
         let line = format!("--kafka {brokers} --logs {partition_count} {load} {times}");
         let command = format!("ringwood bench {line}");
         output::message(&command);
-        let (mut args, topic) = (parse(&line), super::scratch::prefix());
-        let log = |index| format!("{topic}-{index}");
-        args.log = (0..partition_count).map(log).collect();
+        let mut args = parse(&line);
+        args.log = super::scratch::names(partition_count);
         let bench = Bench {
-            target: Target::open(Connection::Kafka(cluster.clone()), &args, global).await?,
+            target: Target::kafka(&cluster, &args, true).await?,
             control: Control::default(),
             environment: environment.clone(),
             command,

@@ -11,7 +11,6 @@ use ringwood_bench::readers::{Group, Readers, StartError};
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Plan};
 use ringwood_core::id::Nanos;
-use ringwood_net::client::admin::LogOptions;
 use ringwood_net::client::{AppendError, Client};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::Global;
@@ -21,7 +20,6 @@ use ringwood_ops::remote::connect;
 use ringwood_ops::transfer::failure::append_failure;
 
 use super::{Args, brokers};
-use crate::command::dev;
 
 /// Kafka's default limit.
 const BATCH_SIZE_MAX: u64 = 1 << 20;
@@ -59,21 +57,27 @@ impl Target {
         let mut clients = match connection {
             Connection::Native(client) => vec![client],
             Connection::Kafka(cluster) => {
-                let (batching, cluster) = (batching(args)?, cluster.with(partitions(&args.log)?));
-                let creates = args.logs.is_some() || args.scratch;
-                cluster.prepare(creates).await.map_err(brokers::failure)?;
-                return Ok(Self::Kafka(KafkaTarget::start(cluster, args.producers, batching)));
+                return Self::kafka(&cluster, args, false).await;
             }
         };
-        if args.logs.is_some() {
-            create_missing(&clients[0], &args.log).await?;
-        }
         connect::require_logs(&clients[0], args.log.iter().map(String::as_str))?;
         while clients.len() < args.producers {
             clients.push(connect::open_for_load(global, args.polls()).await?);
         }
         let clients = clients.iter().map(|it| it.with_token(args.fence.unwrap_or(0)));
         Ok(Self::native(clients.collect(), args.log.clone()))
+    }
+
+    /// With `creates`, it first creates the topics of the logs.
+    pub(super) async fn kafka(
+        cluster: &Cluster,
+        args: &Args,
+        creates: bool,
+    ) -> Result<Self, Failure> {
+        let batching = batching(args)?;
+        let cluster = cluster.with(partitions(&args.log)?);
+        cluster.prepare(creates).await.map_err(brokers::failure)?;
+        Ok(Self::Kafka(KafkaTarget::start(cluster, args.producers, batching)))
     }
 
     /// The records are owed to the readers of `ledgers`.
@@ -173,17 +177,4 @@ pub(super) fn partitions(logs: &[String]) -> Result<Vec<Partition>, Failure> {
     partitions.map_err(|cause| {
         Failure::new(Exit::Usage, cause).fix("give --log as TOPIC-INDEX, such as orders-0")
     })
-}
-
-/// Creates the logs that do not exist, and waits for their leaders.
-async fn create_missing(client: &Client, logs: &[String]) -> Result<(), Failure> {
-    let missing: Vec<_> = logs.iter().filter(|log| client.log_id(log).is_none()).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    output::message(format!("creating {} logs", missing.len()));
-    let created = client.create_logs(missing, LogOptions::default()).await;
-    created.map_err(connect::catalog_failure)?;
-    dev::await_leaders(client).await;
-    Ok(())
 }

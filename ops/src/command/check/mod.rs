@@ -1,5 +1,4 @@
-//! `check perf`: compares the nodes' stage timings before and after a short load, or a period of
-//! existing traffic.
+//! `check perf`: compares the nodes' stage timings before and after a short load.
 
 mod findings;
 
@@ -17,7 +16,8 @@ use ringwood_bench::schedule::Arrivals;
 use ringwood_bench::target::ClusterTarget;
 use ringwood_bench::workload::{Measured, Mode, Plan};
 use ringwood_core::frame::code::Stage;
-use ringwood_core::id::{GroupId, Nanos};
+use ringwood_core::id::Nanos;
+use ringwood_net::client::admin::{Change, LogOptions};
 use ringwood_net::client::{Client, FetchError, NodeReport, ReadMode};
 use ringwood_net::ring::SpinMode;
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -31,18 +31,16 @@ use serde::Serialize;
 
 use crate::command::bench;
 use crate::command::bench::parse::parse_objective;
+use crate::command::bench::scratch;
 use crate::command::unasked::{Unasked, print_steps};
 use findings::Disk;
-
-/// The default log for test records, used only if it is empty and the first that `init` made.
-const LOG: &str = "log-0";
 
 const RECORD_SIZE: usize = 256;
 
 /// A shorter load would mostly measure warm-up.
 const APPEND_MIN: Duration = Duration::from_secs(2);
 
-/// How long existing traffic is observed.
+/// How long existing traffic is observed, if the log of `--log` cannot take test records.
 const WATCH: Duration = Duration::from_secs(5);
 
 /// Check a running cluster
@@ -63,9 +61,8 @@ enum Subcommand {
 /// the latency into disk, network and CPU time: for all appends (bottleneck), and for the slowest
 /// 1 % (slowest). Each problem is listed with a cause and a fix.
 ///
-/// Test records go to the log named by --log, or else to log-0 if it is empty. A log that was empty
-/// is trimmed afterwards. Without a log to use, the check only observes existing traffic for 5 s,
-/// and refuses --slo.
+/// Test records go to a scratch log, which is deleted afterwards. With --log, they stay in that log,
+/// unless it was empty.
 ///
 /// Exits with 4 if --slo is not met or a log has no leader.
 #[derive(Debug, clap::Args)]
@@ -85,7 +82,7 @@ struct Perf {
     #[arg(long, value_name = "PERCENTILE=DURATION", value_parser = parse_objective)]
     slo: Option<Objective>,
 
-    /// Log for the test records, even if it is not empty [default: log-0, if empty]
+    /// Existing log for the test records [default: a scratch log]
     #[arg(long, value_parser = parse_log_name)]
     log: Option<String>,
 
@@ -115,17 +112,21 @@ struct Report {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     let Subcommand::Perf(args) = args.subcommand;
+    let environment = Environment::look();
+    let client = connect::open(global).await?;
+    let Some(log) = &args.log else {
+        return run_on_scratch_log(&client, &args, global, environment).await;
+    };
+    let test_log = TestLog::open(&client, log, &args).await?;
     if args.flags.dry_run {
-        let test_log = TestLog::choose(&connect::open(global).await?, &args).await?;
         let step = test_log.map(|it| format!("append test records to {}", it.log));
         return print_steps(global, step.as_slice());
     }
     let mut stop = Stop::listen()?;
-    let mut test_log = None;
     let report = tokio::select! {
-        report = check(&args, global, &mut test_log) => report?,
+        report = check(&client, test_log.as_ref(), &args, global, environment) => report?,
         _ = stop.requested() => {
-            if let Some(TestLog { log, is_empty: true, .. }) = test_log {
+            if test_log.as_ref().is_some_and(|it| it.is_trimmed) {
                 output::message(format!(
                     "the test records remain in {log}\n  \
                      fix: delete them with 'ringwood log trim {log} --before END', taking END \
@@ -138,27 +139,60 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     finding::conclude(&report, &report.findings, global.output)
 }
 
-/// Sets `test_log` to the chosen log, so that the caller can name it after an interruption.
-async fn check(
+async fn run_on_scratch_log(
+    client: &Client,
     args: &Perf,
     global: &Global,
-    test_log: &mut Option<TestLog>,
+    environment: Environment,
+) -> Result<Exit, Failure> {
+    let logs = scratch::names(1);
+    if args.flags.dry_run {
+        let change = Change::CreateLogs(logs, LogOptions::default());
+        client.plan(&change).await.map_err(connect::catalog_failure)?;
+        return print_steps(
+            global,
+            &["append test records to a scratch log, and delete it".into()],
+        );
+    }
+    let mut stop = Stop::listen()?;
+    let test_log = TestLog { log: logs[0].clone(), end: 0, is_trimmed: false };
+    let measure = async {
+        scratch::await_leaders(client, &logs).await?;
+        output::message(format!("appending {}", load_text(args)));
+        check(client, Some(&test_log), args, global, environment).await
+    };
+    let work = async {
+        tokio::select! {
+            report = measure => {
+                let report = report?;
+                finding::conclude(&report, &report.findings, global.output)
+            }
+            _ = stop.requested() => Ok(Exit::Interrupted),
+        }
+    };
+    scratch::with_logs(client, &logs, work).await
+}
+
+/// Without a test log, it observes the existing traffic.
+async fn check(
+    client: &Client,
+    test_log: Option<&TestLog>,
+    args: &Perf,
+    global: &Global,
+    environment: Environment,
 ) -> Result<Report, Failure> {
-    let environment = Environment::look();
-    let client = connect::open(global).await?;
-    *test_log = TestLog::choose(&client, args).await?;
     let first_log = client.cluster().logs.first().map(|it| it.name.clone());
-    let log = test_log.as_ref().map(|it| it.log.clone()).or(first_log);
-    let client_rtt = causes::round_trip(&client, &log.unwrap_or_default()).await;
-    let before = Snapshot::take(&client).await;
+    let log = test_log.map(|it| it.log.clone()).or(first_log);
+    let client_rtt = causes::round_trip(client, &log.unwrap_or_default()).await;
+    let before = Snapshot::take(client).await;
     let load = match test_log {
-        Some(test_log) => Some(test_log.append(&client, args, global).await?),
+        Some(test_log) => Some(test_log.append(client, args, global).await?),
         None => {
             tokio::time::sleep(WATCH).await;
             None
         }
     };
-    let after = Snapshot::take(&client).await;
+    let after = Snapshot::take(client).await;
     let tally = load.as_ref().map(|(_, measured)| &measured.tally);
     let causes = Causes::new(&before, &after, tally, client_rtt);
     let breakdown = Causes::breakdown(causes.as_ref(), &before, &after, tally);
@@ -166,14 +200,14 @@ async fn check(
     let disks: Vec<Disk> = disks.collect();
     let run = match (test_log, load) {
         (Some(test_log), Some((plan, measured))) => {
-            test_log.clear(&client, &measured).await;
+            test_log.clear(client, &measured).await;
             let logs = slice::from_ref(&test_log.log);
             let run = Run::new(&plan, logs, &measured, command_line(), environment);
             Some(run)
         }
         _ => None,
     };
-    let survey = connect::merge_reports(&client, after.statuses);
+    let survey = connect::merge_reports(client, after.statuses);
     let older = || breakdown.as_ref().map(Split::from);
     let all = causes.as_ref().map(|it| it.all.clone()).or_else(older);
     let mut findings = vec![
@@ -202,47 +236,28 @@ struct TestLog {
     log: String,
     /// End offset before the test.
     end: u64,
-    /// Whether it was empty before the test.
-    is_empty: bool,
+    /// Whether the test records are trimmed afterwards, because the log had no others.
+    is_trimmed: bool,
 }
 
 impl TestLog {
-    /// Chooses `--log`, or the default log if it is empty, and prints the choice.
-    async fn choose(client: &Client, args: &Perf) -> Result<Option<Self>, Failure> {
-        if let Some(log) = &args.log {
-            connect::require_log(client, log).await?;
-        }
-        let name = args.log.as_deref().unwrap_or(LOG);
-        let span = show_duration(duration(args));
-        let load = format!("{} records/s of {RECORD_SIZE} B for {span}", args.rate);
-        let (why, is_led) = match Self::find(client, name).await {
-            // Any other is the first partition of a topic that an application has created.
-            Ok(_) if args.log.is_none() && client.log_id(LOG) != Some(GroupId(1)) => {
-                (format!("{name} may be an application's"), true)
+    /// Says what will happen to the log of `--log`. `None` if it does not answer, which the findings explain.
+    async fn open(client: &Client, name: &str, args: &Perf) -> Result<Option<Self>, Failure> {
+        connect::require_log(client, name).await?;
+        let test_log = match Self::find(client, name).await {
+            Ok(test_log) => test_log,
+            Err(error) => {
+                let span = show_duration(WATCH);
+                output::message(format!(
+                    "{name}: {error}: appending nothing, observing existing traffic for {span}"
+                ));
+                return Ok(None);
             }
-            Ok(test_log) if test_log.is_empty => {
-                output::message(format!("appending to {name}: {load}, trimmed afterwards"));
-                return Ok(Some(test_log));
-            }
-            Ok(test_log) if args.log.is_some() => {
-                output::message(format!("appending to {name}: {load}, which will stay in the log"));
-                return Ok(Some(test_log));
-            }
-            Ok(_) => (format!("{name} is not empty"), true),
-            Err(FetchError::UnknownLog) => (format!("{name} does not exist"), true),
-            Err(error) => (format!("{name}: {error}"), false),
         };
-        // Without a leader, the objective fails without any appends.
-        if is_led && args.slo.is_some() {
-            let failure = Failure::new(Exit::Refused, format!("{why}, and --slo needs appends"));
-            return Err(failure.fix(format!("use --log to choose a log for {load}")));
-        }
-        output::message(format!(
-            "{why}: appending nothing, observing existing traffic for {}\n  \
-             use --log to choose a log for {load}",
-            show_duration(WATCH)
-        ));
-        Ok(None)
+        let fate =
+            if test_log.is_trimmed { "trimmed afterwards" } else { "which will stay in the log" };
+        output::message(format!("appending to {name}: {}, {fate}", load_text(args)));
+        Ok(Some(test_log))
     }
 
     async fn find(client: &Client, log: &str) -> Result<Self, FetchError> {
@@ -252,7 +267,7 @@ impl TestLog {
         Ok(Self {
             log: log.to_string(),
             end: fetched.end_offset,
-            is_empty: fetched.first_offset == fetched.end_offset,
+            is_trimmed: fetched.first_offset == fetched.end_offset,
         })
     }
 
@@ -281,7 +296,7 @@ impl TestLog {
 
     /// Trims the test records, if the log contains no others.
     async fn clear(&self, client: &Client, measured: &Measured) {
-        if !self.is_empty {
+        if !self.is_trimmed {
             return;
         }
         let end = self.end + measured.tally.acked_count;
@@ -293,6 +308,10 @@ impl TestLog {
             output::message(format!("the test records remain in {}", self.log));
         }
     }
+}
+
+fn load_text(args: &Perf) -> String {
+    format!("{} records/s of {RECORD_SIZE} B for {}", args.rate, show_duration(duration(args)))
 }
 
 /// The time needed to collect enough samples for the percentile.
