@@ -78,8 +78,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
     )
 }
 
-/// Checks all verifiers that a user is to have.
-pub(in crate::catalog) fn check_verifiers(verifiers: &[Verifier]) -> Result<(), Refusal> {
+fn check_verifiers(verifiers: &[Verifier]) -> Result<(), Refusal> {
     let is_valid = |it: &Verifier| {
         let fields = [it.mechanism.as_bytes(), &it.salt, &it.stored_key, &it.server_key];
         it.iterations > 0
@@ -91,22 +90,37 @@ pub(in crate::catalog) fn check_verifiers(verifiers: &[Verifier]) -> Result<(), 
     Ok(())
 }
 
-/// A delegate must not take a name with a special meaning. `user password` accepts those, as it did in 0.1.2.
-fn check_password(user: &str, verifiers: &[Verifier]) -> Result<(), Refusal> {
-    check_verifiers(verifiers)?;
+/// Refuses a name that looks like a class of clients. A grant or a password applies to one user only.
+pub(in crate::catalog) fn check_single_user(user: &str) -> Result<(), Refusal> {
     let meaning = match user {
-        _ if verifiers.is_empty() => return Ok(()),
         WILDCARD => "all users",
         ANONYMOUS => "clients without a login",
-        _ if user.starts_with(TOKEN_USER_PREFIX) => "the holder of an OAuth token",
         _ => return Ok(()),
     };
     invalid(
-        format!(
-            "the name {user:.128} stands for {meaning}, so a Kafka client cannot set its password"
-        ),
-        "choose another name",
+        format!("the name {user} stands for {meaning}, so it cannot have a grant or a password"),
+        "name one user",
     )
+}
+
+/// Checks all verifiers that a user is to have, and that its name may have a password.
+pub(in crate::catalog) fn check_password(
+    user: &str,
+    verifiers: &[Verifier],
+) -> Result<(), Refusal> {
+    check_verifiers(verifiers)?;
+    if verifiers.is_empty() {
+        return Ok(());
+    }
+    if user.starts_with(TOKEN_USER_PREFIX) {
+        return invalid(
+            format!(
+                "the name {user:.128} stands for the holder of an OAuth token, and a password would admit a client without a token"
+            ),
+            "choose another name",
+        );
+    }
+    check_single_user(user)
 }
 
 impl AccessChange {

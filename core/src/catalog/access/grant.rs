@@ -91,7 +91,7 @@ impl Grant {
     pub(in crate::catalog) fn level_4_feature(&self) -> Option<&'static str> {
         match self.right {
             Right::Describe => Some("grants to describe"),
-            _ if self.is_exact => Some("exact grants"),
+            _ if self.is_exact => Some("grants on a name without '*'"),
             _ => self.is_topic.then_some("grants on topics only"),
         }
     }
@@ -159,7 +159,7 @@ impl Grant {
             }
         }));
         (!others.is_empty()).then(|| format!(
-            "the grant to {user} of {self} covers {}; if that is not intended, replace it with a grant with --exact",
+            "the grant to {user} of {self} covers {}; if that is not intended, replace it with a grant without the '*'",
             listed(&others)
         ))
     }

@@ -304,9 +304,9 @@ impl Policy {
         let (reason, fix) = match need {
             Need::Status if self.permits_login(principal) => (
                 "has no grants, and ACLs apply only on the Kafka port".into(),
-                ask("RIGHT --logs PREFIX"),
+                ask("RIGHT --logs NAME"),
             ),
-            Need::Status => ("has no grants".into(), ask("RIGHT --logs PREFIX")),
+            Need::Status => ("has no grants".into(), ask("RIGHT --logs NAME")),
             Need::On(_, resource, name) if is_internal(resource, name) => (
                 format!("may not use the internal {resource} {name:.LOG_NAME_SIZE_MAX$}"),
                 "only administrators of the cluster may".into(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
-use crate::catalog::access::change::{check_user_name, check_verifiers};
+use crate::catalog::access::change::{check_password, check_single_user, check_user_name};
 use crate::catalog::access::{
     AccessChange, CertificateId, GRANT_COUNT_MAX, Grant, Need, Resource, USER_COUNT_MAX, User,
     Verifier,
@@ -21,6 +21,7 @@ impl Planner<'_> {
         if grants.is_empty() {
             return Err(Refusal::new(Check::Invalid, "no grant was given", "give at least one"));
         }
+        check_single_user(name)?;
         grants.iter().try_for_each(Grant::validate)?;
         if grants.iter().any(|it| it.resource == Resource::Transaction) {
             self.catalog.require_level_2("grants on transactions")?;
@@ -80,7 +81,7 @@ impl Planner<'_> {
                 return Err(Refusal::new(
                     Check::NotFound,
                     format!("user {name} has no grant of {grant}"),
-                    "name it as 'ringwood user list' shows it; a name without '*' needs --exact",
+                    "name it as 'ringwood user list' shows it; a prefix ends in '*'",
                 ));
             }
             grants.extend(own.into_iter().chain(other).cloned());
@@ -112,7 +113,7 @@ impl Planner<'_> {
         name: &str,
         verifiers: &[Verifier],
     ) -> Result<Edit, Refusal> {
-        check_verifiers(verifiers)?;
+        check_password(name, verifiers)?;
         let (mut user, verb) = match verifiers {
             [] => (self.existing(name)?, "remove"),
             _ => (self.existing_or_new(name)?, "set"),

@@ -5,10 +5,8 @@ use std::io::{IsTerminal, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ringwood_core::catalog::access::{
-    Selector, TOKEN_USER_PREFIX, USER_NAME_SIZE_MAX, is_valid_user_name,
-};
-use ringwood_core::topology::{Level, main_name};
+use ringwood_core::catalog::access::{Selector, USER_NAME_SIZE_MAX, is_valid_user_name};
+use ringwood_core::topology::main_name;
 use ringwood_net::client::Client;
 use ringwood_net::client::admin::Change;
 use ringwood_net::clock;
@@ -30,7 +28,8 @@ const KAFKA_PREFIX: &str = "User:";
 /// List users, and change their grants and passwords
 ///
 /// A user is the common name (CN) of a certificate, or a SASL user name on the Kafka port. Without a
-/// grant or a Kafka ACL, a user may do nothing. Grants do not apply to plaintext connections.
+/// grant or a Kafka ACL, a user may do nothing. Grants do not apply to plaintext connections, so
+/// the nodes need certificates before a user gets a grant or a password.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -38,7 +37,7 @@ const KAFKA_PREFIX: &str = "User:";
 Examples:
   ringwood user grant alice read,append --logs orders
   ringwood user grant bob read --logs '*' --groups billing
-  ringwood user grant dave read --topics orders --groups billing --exact
+  ringwood user grant dave read --topics orders --groups 'billing-*'
   ringwood user grant prometheus describe --topics '*' --groups '*'
   ringwood user grant carol admin --cluster
   ringwood user password bob < password.txt"
@@ -52,9 +51,9 @@ pub(crate) struct Args {
 enum Subcommand {
     /// List the users with their grants, Kafka ACLs and quotas; only an administrator sees other users
     List,
-    /// Give a user rights on all names that start with a prefix, or on exact names
+    /// Give a user rights on a name, or with 'PREFIX*' on all names that start with a prefix
     Grant(Grants),
-    /// Remove grants
+    /// Remove grants, named as 'user list' shows them
     Revoke(Grants),
     /// Set a user's password for SASL/SCRAM and SASL/PLAIN on the Kafka port; it is read from stdin
     Password {
@@ -92,27 +91,27 @@ struct Grants {
     /// One or more of describe, read, append and admin
     #[arg(required = true, value_name = "RIGHT,..", value_parser = parse_rights)]
     rights: Vec<Rights>,
-    /// Logs with these prefixes, including partitions (TOPIC-N); '*' for all
-    #[arg(long, alias = "log", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Logs, including partitions (TOPIC-N); 'PREFIX*' for several, '*' for all
+    #[arg(long, alias = "log", group = "resource", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_pattern)]
     logs: Vec<String>,
-    /// Kafka topics with these prefixes, and no other logs; '*' for all
-    #[arg(long, alias = "topic", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Kafka topics, and no other logs; 'PREFIX*' for several, '*' for all
+    #[arg(long, alias = "topic", group = "resource", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_pattern)]
     topics: Vec<String>,
-    /// Kafka consumer groups with these prefixes; '*' for all
-    #[arg(long, alias = "group", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Kafka consumer groups; 'PREFIX*' for several, '*' for all
+    #[arg(long, alias = "group", group = "resource", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_pattern)]
     groups: Vec<String>,
-    /// Kafka transactional ids with these prefixes; '*' for all
-    #[arg(long, visible_alias = "transactional-ids", aliases = ["transaction", "transactional-id"], group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Kafka transactional ids; 'PREFIX*' for several, '*' for all
+    #[arg(long, visible_alias = "transactional-ids", aliases = ["transaction", "transactional-id"], group = "resource", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_pattern)]
     transactions: Vec<String>,
-    /// Leases and elections with these prefixes; '*' for all
-    #[arg(long, alias = "lease", group = "resource", value_name = "PREFIX,..", value_delimiter = ',', value_parser = parse_prefix)]
+    /// Leases and elections; 'PREFIX*' for several, '*' for all
+    #[arg(long, alias = "lease", group = "resource", value_name = "NAME,..", value_delimiter = ',', value_parser = parse_pattern)]
     leases: Vec<String>,
     /// The cluster: 'read' shows its status, and 'admin' allows everything
     #[arg(long, group = "resource")]
     cluster: bool,
-    /// Take the prefixes as whole names; one that ends in '*' stays a prefix
-    #[arg(long)]
-    exact: bool,
+    /// No effect: a name without '*' is always exact
+    #[arg(long = "exact", hide = true)]
+    _exact: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -129,12 +128,12 @@ impl Grants {
             (Resource::Lease, false, &self.leases),
         ];
         let mut grants = Vec::new();
-        for (resource, is_topic, prefixes) in scopes {
-            for prefix in prefixes {
+        for (resource, is_topic, patterns) in scopes {
+            for pattern in patterns {
                 for right in self.rights.iter().flatten() {
-                    let mut grant = Grant::new(*right, resource, prefix.trim_end_matches('*'));
+                    let mut grant = Grant::new(*right, resource, pattern.trim_end_matches('*'));
                     grant.is_topic = is_topic;
-                    grant.is_exact = self.exact && !prefix.ends_with('*');
+                    grant.is_exact = !pattern.ends_with('*');
                     grants.push(grant);
                 }
             }
@@ -145,7 +144,7 @@ impl Grants {
 
 pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     signals::exit_on_interrupt()?;
-    let (mut change, flags, ask) = match args.subcommand {
+    let (change, flags, ask) = match args.subcommand {
         Subcommand::List => return list(global).await,
         Subcommand::Password { user, remove, flags, generate } if flags.dry_run => {
             if !remove && !generate && has_input() {
@@ -154,6 +153,9 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             let change = ringwood_kafka::set_password(&user, (!remove).then_some(""));
             let client = connect::open(global).await?;
             check_name(&client, &user).await?;
+            if !remove {
+                require_tls(&client).await?;
+            }
             client.plan(&change).await.map_err(catalog_failure)?;
             let verb = if remove { "remove" } else { "set" };
             let step = format!(
@@ -178,25 +180,26 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     {
         check_name(&client, user).await?;
     }
-    if global.tls.tls_cert.is_none() {
-        output::message(
-            "warning: this cluster accepts plaintext, and grants do not apply to plaintext clients",
-        );
-    }
-    if matches!(&change, Change::Grant { user, .. } if user == "*") {
-        output::message("warning: this grant applies to a user named '*', not to all users");
-    }
-    if let Change::Grant { grants, .. } = &mut change
-        && grants.iter().any(|it| it.is_topic)
-        && client.level().await.map_err(catalog_failure)? < Level::V4
-    {
-        grants.iter_mut().for_each(|it| it.is_topic = false);
-        output::message(
-            "warning: below feature level 4, --topics is stored as --logs, and covers every log with the prefix, \
-             even a partition of another topic; replace the grant after 'ringwood cluster upgrade'",
-        );
+    if matches!(change, Change::Grant { .. }) {
+        require_tls(&client).await?;
     }
     flags.run(&client, change, ask, global).await
+}
+
+/// Refuses a grant or a password that would protect nothing. While a cluster moves to TLS, the client may lack it.
+async fn require_tls(client: &Client) -> Result<(), Failure> {
+    if client.tls().is_some() {
+        return Ok(());
+    }
+    let members = client.overview().await.map_err(catalog_failure)?.members;
+    if members.iter().any(|it| it.certificates.is_some()) {
+        return Ok(());
+    }
+    let cause =
+        "without TLS every client has all rights, so a grant or a password would protect nothing";
+    Err(Failure::new(Exit::Refused, cause).fix(
+        "first restart the nodes with --tls-cert and --tls-mode allow; see 'ringwood cert --help'",
+    ))
 }
 
 /// Refuses `User:alice`, which would be a second user beside `alice`.
@@ -240,14 +243,12 @@ async fn set_password(
     } else {
         Some(read_password()?)
     };
-    if !remove && user.starts_with(TOKEN_USER_PREFIX) {
-        output::message(format!(
-            "warning: this password lets a client log in as {user} without a token"
-        ));
-    }
     let change = ringwood_kafka::set_password(user, password.as_deref());
     let client = connect::open(global).await?;
     check_name(&client, user).await?;
+    if !remove {
+        require_tls(&client).await?;
+    }
     let accepted = client.apply(&change).await.map_err(catalog_failure)?;
     super::warn_of_unconfirmed(&accepted.unconfirmed, true);
     if global.output == Output::Table {
@@ -278,7 +279,8 @@ fn read_password() -> Result<String, Failure> {
     parse_password(&bytes).map_err(invalid)
 }
 
-/// One line. Spaces count, but a byte order mark, line endings and blank lines do not.
+/// One line. A byte order mark, line endings and blank lines do not count. A space at either end is
+/// refused: it cannot be seen in a file, and clients differ in whether they trim it.
 fn parse_password(bytes: &[u8]) -> Result<String, String> {
     let text = ringwood_net::text::decode(bytes).map_err(|_| "the password is not UTF-8")?;
     let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).collect();
@@ -290,6 +292,7 @@ fn parse_password(bytes: &[u8]) -> Result<String, String> {
         text if text.contains(char::is_control) => {
             Err("the password has several lines, or a control character".into())
         }
+        text if text != text.trim() => Err("the password starts or ends with a space".into()),
         text => Ok(text.to_owned()),
     }
 }
@@ -365,11 +368,11 @@ fn parse_right(text: &str) -> Result<Right, String> {
     }
 }
 
-/// An empty prefix is refused: an unset shell variable must not grant everything.
-fn parse_prefix(text: &str) -> Result<String, String> {
+/// A name, or a prefix and `*`.
+fn parse_pattern(text: &str) -> Result<String, String> {
     let text = text.trim();
     match text.strip_suffix('*').unwrap_or(text) {
-        _ if text.is_empty() => Err("the prefix is empty; use '*' for all names".into()),
+        _ if text.is_empty() => Err("the name is empty; use '*' for all names".into()),
         prefix if prefix.contains('*') => Err("'*' may only end a prefix".into()),
         _ => Ok(text.to_owned()),
     }
@@ -380,13 +383,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_star_grants_everything_and_a_password_keeps_its_spaces() {
+    fn only_a_star_grants_everything_and_a_password_keeps_its_inner_spaces() {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..5000 {
             let text: String = (0..random.usize(..5))
                 .map(|_| ['a', 'é', '*', ' ', '-'][random.usize(..5)])
                 .collect();
-            match parse_prefix(&text).map(|it| it.replace('*', "")) {
+            match parse_pattern(&text).map(|it| it.replace('*', "")) {
                 Ok(prefix) => assert_eq!(
                     (prefix.is_empty(), &*prefix),
                     (text.trim() == "*", text.trim().trim_end_matches('*'))
@@ -400,7 +403,7 @@ mod tests {
             );
             assert_eq!(
                 parse_password(saved.as_bytes()).ok(),
-                Some(text.clone()).filter(|it| !it.trim().is_empty())
+                Some(text.clone()).filter(|it| !it.is_empty() && it == it.trim())
             );
             assert!(parse_password(format!("x{text}\nx").as_bytes()).is_err());
         }

@@ -14,14 +14,15 @@ fn stored_grants_keep_their_meaning_and_either_release_revokes_with_the_same_fla
     issue_node(&fleet, "n1");
     (fleet.binary, fleet.tls) = (old.clone(), Some("admin".into()));
     serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
-    let [grant, revoke] = ["grant", "revoke"].map(|it| format!("user {it} bob read --topics t-1"));
+    let [grant, revoke] = ["grant", "revoke"].map(|it| format!("user {it} bob read --topics t-1*"));
     let reads = |fleet: &Fleet| {
         ["t-1", "t-1-0"].map(|it| fleet.succeeds(&format!("read {it} --tls-cert certs/bob.crt")))
     };
     fleet.change(&grant);
     fleet.binary = current().into();
-    fleet.fails(0, &grant, "--topics is stored as --logs");
-    fleet.fails(5, &format!("{grant} --exact"), "level 4");
+    fleet.fails(5, &grant, "level 4");
+    fleet.fails(5, "user grant bob read --logs t-1", "level 4");
+    fleet.run("user grant bob read --logs t-1*");
     fleet.fails(5, "cert revoke certs/bob.crt --yes", "level 4");
 
     serve(&mut fleet, "n1", "--tls-cert certs/n1.crt");
@@ -40,9 +41,9 @@ fn stored_grants_keep_their_meaning_and_either_release_revokes_with_the_same_fla
     fleet.fails(5, "backup create second", "too old to copy");
     fleet.binary = current().into();
     fleet.run("backup create first");
-    fleet.run(&format!("{grant} --exact"));
+    fleet.run(grant.trim_end_matches('*'));
     assert!(fleet.run(&revoke).contains("bob keeps read on topic t-1"));
-    fleet.run(&format!("{revoke} --exact"));
+    fleet.run(revoke.trim_end_matches('*'));
     fleet.run(&grant);
     fleet.run("user grant bob describe --groups *");
     fleet.binary = old;

@@ -19,8 +19,8 @@ fn kafka_clients_log_in_by_certificate_or_password() {
         secure_fleet(1, "--logs app-0,other-0", &format!("--kafka {broker} --kafka-auto-create"));
     fleet.run("cert issue --user alice");
     fleet.run("user grant alice append --topics app");
-    fleet.run("user grant bob read --topics app --groups app");
-    fleet.run("user grant carol admin --topics app --groups app");
+    fleet.run("user grant bob read --topics app* --groups app*");
+    fleet.run("user grant carol admin --topics app* --groups app*");
     for user in ["bob", "carol"] {
         fleet.feed(&format!("user password {user}"), &format!("{PASSWORD}\r\n"));
     }

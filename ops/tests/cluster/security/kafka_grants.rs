@@ -227,7 +227,7 @@ fn every_request_checks_the_grants_of_the_moment() {
     ] {
         fleet.run(&format!("cert issue --user {user}"));
         fleet.run(&format!(
-            "user grant {user} {right} --topics {prefix} --groups {prefix} --transactions {prefix}"
+            "user grant {user} {right} --topics {prefix}* --groups {prefix}* --transactions {prefix}*"
         ));
     }
     let connect = |user| Raw::connect_as(&address, &fleet.dir("certs"), user);

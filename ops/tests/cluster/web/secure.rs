@@ -64,7 +64,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
         let record = json!({ "offsets": [group, [[["log", 0], committed]]] });
         admin("append __kafka_groups", &record.to_string());
     }
-    admin("user grant viewer read --groups bill", "");
+    admin("user grant viewer read --groups bill*", "");
     let has_lag = |user, group: &str| {
         https(Some(user), "/metrics").1.contains(&format!("{{group=\"{group}\"}}"))
     };
@@ -73,7 +73,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     let names_topic = |user| https(Some(user), "/metrics").1.contains("topic=\"log\"");
     assert!(names_topic("admin") && !names_topic("viewer"));
     admin("cert issue --user scraper", "");
-    admin("user grant scraper describe --groups * --topics log --exact", "");
+    admin("user grant scraper describe --groups * --topics log", "");
     assert!(has_lag("scraper", "secret") && names_topic("scraper"));
     assert_eq!(https(Some("scraper"), "/api/records?log=log-0").0, 403);
     let page = |user| serde_json::from_str::<Value>(&https(Some(user), "/api/cluster").1).unwrap();
@@ -113,7 +113,7 @@ fn a_secure_node_requires_a_certificate_and_a_grant_except_for_probes() {
     ] {
         assert_eq!(status(path), 403, "{path}");
     }
-    admin("user grant viewer append --logs log --leases jobs/", "");
+    admin("user grant viewer append --logs log* --leases jobs/*", "");
     expect("viewer", [1, 1, 1], 0);
     assert_eq!([status("topic?name=log"), status("records?log=log-0")], [200, 403]);
     admin("user grant viewer read --logs log-0", "");

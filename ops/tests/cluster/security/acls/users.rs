@@ -162,8 +162,10 @@ fn alter_on_the_cluster_gains_no_grant_through_a_password() {
     fleet.run(grant);
     assert!(!is_served(&mut early));
     await_log(&fleet, "n1", "lost a password that a delegate had set");
-    fleet.fails(0, "user grant * read --cluster", "not to all users");
-    fleet.fails(0, "user password oauth:t --generate", "without a token");
+    fleet.fails(5, "user grant * read --cluster", "stands for all users");
+    fleet.fails(5, "user grant ANONYMOUS read --cluster", "clients without a login");
+    fleet.fails(5, "user password oauth:t --generate", "without a token");
+    ringwood_testing::exits(&mut fleet.command("user password bob"), "secret \n", 2, "a space");
 }
 
 #[test]
