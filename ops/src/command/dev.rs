@@ -18,6 +18,7 @@ use ringwood_ops::local::children::{Children, ChildrenOptions};
 use ringwood_ops::local::home::{Home, addresses};
 use ringwood_ops::local::secure::Secure;
 use ringwood_ops::remote::connect;
+use ringwood_ops::web::Audience;
 use tokio::time::Instant;
 
 use super::init::parse_shards;
@@ -121,7 +122,8 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             )?);
         }
         for (at, (node, address)) in cluster.nodes().iter().flatten().zip(&pages).enumerate() {
-            let bound = http::bind(address.parse().expect("a loopback address"))?;
+            let mut bound = http::bind(address.parse().expect("a loopback address"))?;
+            bound.audience = Audience::Local;
             servers.push(bound.start(node, listeners.get(at))?);
         }
     }
@@ -205,6 +207,7 @@ impl Nodes {
             let node_args = pages.iter().enumerate().map(|(position, page)| {
                 let mut words = brokers.get(position).map_or_else(Vec::new, kafka_args);
                 words.push(format!("--http={page}"));
+                words.push("--http-records=local".into());
                 words.extend(args.logging.to_args());
                 if args.io_backend != IoBackend::Auto {
                     words.push(format!("--io-backend={}", args.io_backend));
@@ -330,7 +333,7 @@ async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: 
 }
 
 /// Like `wait_for_leaders`, for the cluster that a client has chosen.
-pub(super) async fn await_leaders(client: &Client) {
+async fn await_leaders(client: &Client) {
     let mut say = progress();
     loop {
         let survey = connect::survey(client).await;

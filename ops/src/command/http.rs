@@ -53,7 +53,7 @@ impl Flags {
 pub(super) struct Bound {
     pub(super) socket: TcpListener,
     hosts: Vec<String>,
-    audience: Audience,
+    pub(super) audience: Audience,
 }
 
 pub(super) fn bind(address: SocketAddr) -> Result<Bound, Failure> {

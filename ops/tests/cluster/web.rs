@@ -47,7 +47,8 @@ impl Cluster {
     }
 
     fn serve(&mut self, number: usize) {
-        let args = format!("--http {} --http-host metrics.example.com", self.http[number - 1]);
+        let address = &self.http[number - 1];
+        let args = format!("--http {address} --http-host metrics.example.com --http-records local");
         self.fleet.serve(&format!("n{number}"), &args);
     }
 

@@ -20,9 +20,9 @@ const PROXY_HEADERS: [&str; 6] =
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Audience {
     /// Nobody
-    Nobody,
-    /// Users of this machine, if --http is a loopback address
     #[default]
+    Nobody,
+    /// Users of this machine, if --http is a loopback address; also the visitors of a proxy on it that adds no header
     Local,
     /// Anyone who reaches the port, unless the node requires TLS
     Anyone,
@@ -58,7 +58,8 @@ async fn check(
         return Err((
             StatusCode::FORBIDDEN,
             "records, consumer groups and leases are not shown on this connection; use TLS with a client \
-             certificate, or start the node with '--http-records anyone' to show them to all who reach this port\n",
+             certificate, or start the node with '--http-records local' to show them on its own machine, or with \
+             '--http-records anyone' to show them to all who reach this port\n",
         ));
     }
     Ok(next.run(request).await)

@@ -129,9 +129,10 @@ fn without_a_certificate_only_the_chosen_audience_sees_records() {
     }
     assert!(send(&http[0], "GET /api/group?name=g", &proxied, "").1.contains("--http-records"));
 
-    for (audience, headers, expected) in [("nobody", &local, 403), ("anyone", &proxied, 200)] {
+    // A proxy can make its visitors look local, so the default shows nothing.
+    for (flag, headers, expected) in [("", &local, 403), ("--http-records anyone", &proxied, 200)] {
         fleet.kill("n1");
-        fleet.serve("n1", &format!("--http {} --http-records {audience}", http[0]));
+        fleet.serve("n1", &format!("--http {} {flag}", http[0]));
         expect(headers, expected);
     }
     // Other web sites are refused whatever the audience.
