@@ -186,7 +186,7 @@ pub struct Log {
     /// Its shard on every node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shard: ShardId,
-    /// `None` leaves retention to each node's own settings.
+    /// `None` if no limit was ever set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retention: Option<Retention>,
     /// The voters of the empty log.

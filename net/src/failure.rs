@@ -59,7 +59,7 @@ pub enum StartError {
         /// The voters' names.
         voters: String,
     },
-    /// A setting names a log that does not exist.
+    /// A setting names a log that does not exist. No setting names a log now.
     #[error("cluster {cluster:?} has no log {name:?}")]
     UnknownLog {
         /// The unknown name.

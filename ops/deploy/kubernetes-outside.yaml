@@ -1,4 +1,4 @@
-# Opens Kafka to clients outside Kubernetes. Turn on TLS first, or anyone who reaches a machine has all rights.
+# Opens Kafka to clients outside Kubernetes. With allow-plaintext, anyone who reaches a machine has all rights.
 # See docs/operate/deploying.md.
 apiVersion: v1
 kind: Service

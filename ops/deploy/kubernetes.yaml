@@ -1,4 +1,4 @@
-# Three nodes. They use TLS once the Secret ringwood-tls exists. See docs/operate/deploying.md.
+# Three nodes. They need the Secret ringwood-tls, or allow-plaintext below. See docs/operate/deploying.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,6 +8,8 @@ data:
   RINGWOOD_VOTERS: ringwood-0=ringwood-0.ringwood:7401,ringwood-1=ringwood-1.ringwood:7401,ringwood-2=ringwood-2.ringwood:7401
   # Set this to `existing` once the cluster is healthy. A pod whose volume was lost then joins as a new node.
   RINGWOOD_CLUSTER_STATE: new
+  # A pod's name can still resolve to its previous address, and `kubectl exec` and `port-forward` use loopback.
+  RINGWOOD_LISTEN: 0.0.0.0:7401
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -18,6 +20,8 @@ data:
   ringwood.toml: |
     http = "0.0.0.0:9401"
     log-format = "json"
+    # Starts the nodes without the Secret. Anyone who reaches a pod can then read, change and delete all data.
+    # allow-plaintext = true
 ---
 apiVersion: v1
 kind: Service

@@ -95,7 +95,6 @@ fn config(node: usize, log_count: u32) -> Config {
         voters: (0..NODE_COUNT).map(voter).collect(),
         logs: (1..=log_count).map(log).collect(),
         start: 1,
-        retention: BTreeMap::new(),
         seed: node as u64,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         storage: "memory".to_owned(),

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ringwood_bench::target::ClusterTarget;
 use ringwood_net::client::Client;
+use ringwood_net::client::admin::{Change, LogOptions};
 use ringwood_net::{Layout, VoterAddress};
 
 use crate::failure::{Failure, io};
@@ -13,7 +14,7 @@ use crate::rival::{Ports, nodes};
 use crate::servers::{Servers, command};
 
 /// The retention limit, divided among all logs.
-const RETAINED_SIZE: usize = 1 << 30;
+const RETAINED_SIZE: u64 = 1 << 30;
 
 /// A running Ringwood cluster.
 #[derive(Debug)]
@@ -40,8 +41,6 @@ impl Ringwood {
         let voters = nodes().map(|(number, name)| VoterAddress { name, address: address(number) });
         let voters: Vec<_> = voters.collect();
         let logs: Vec<_> = (0..log_count).map(|number| format!("log-{number}")).collect();
-        let retention = logs.iter().map(|log| format!("{log}={}", RETAINED_SIZE / log_count));
-        let retention = retention.collect::<Vec<_>>().join(",");
         for (_, name) in nodes() {
             let home = servers.home().join(&name);
             let layout = Layout {
@@ -52,7 +51,7 @@ impl Ringwood {
             };
             ringwood_net::init(&home, &layout)?;
             let mut command = command(&program)?;
-            command.arg("serve").arg(home).args(["--retain-size", &retention]);
+            command.arg("serve").arg(home);
             servers.start(&name, command)?;
         }
         let client = servers
@@ -60,6 +59,9 @@ impl Ringwood {
                 let endpoints = nodes().map(|(number, _)| address(number));
                 let client = Client::builder().endpoints(endpoints).connect().await;
                 let client = client.map_err(|error| error.to_string())?;
+                let options = LogOptions::default().retain_size(Some(RETAINED_SIZE / log_count as u64));
+                let limited = client.apply(&Change::AlterLogs(logs.clone(), options)).await;
+                limited.map_err(|error| error.to_string())?;
                 for log in &logs {
                     let outcome = client.append(log, "ready").await;
                     outcome.offset().ok_or_else(|| outcome.to_string())?;

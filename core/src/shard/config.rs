@@ -1,12 +1,10 @@
 //! A shard's fixed configuration, and the tags that mark its files.
 
-use std::collections::BTreeMap;
-
 use super::Shard;
 use crate::frame::sum::crc32c;
 use crate::frame::v2;
-use crate::id::{ClusterId, GroupId, Incarnation, Nanos, NodeId, ShardId};
-use crate::topology::{LogName, Retention, Voter};
+use crate::id::{ClusterId, Incarnation, Nanos, NodeId, ShardId};
+use crate::topology::{LogName, Voter};
 
 /// The configuration of a shard, fixed at startup.
 #[derive(Clone, Debug)]
@@ -27,8 +25,6 @@ pub struct Config {
     pub logs: Vec<LogName>,
     /// Random and non-zero for each start, so that peers can detect a copied directory.
     pub start: u64,
-    /// The logs that have a retention limit.
-    pub retention: BTreeMap<GroupId, Retention>,
     /// Seeds election jitter; differs per node.
     pub seed: u64,
     /// The build, for `status`.
@@ -68,7 +64,7 @@ impl Default for Setup {
             has_short_turns: true,
             writes_batches: true,
             balances_leaders: true,
-            awaits_founders: false,
+            awaits_founders: true,
             awaits_catalog: true,
             election_timeouts: Shard::ELECTION_TIMEOUTS,
             read_lease: Nanos(0),

@@ -179,7 +179,9 @@ impl Shard {
             gathers_until: None,
             upkeep: Default::default(),
         };
-        if setup.awaits_founders && cluster_identity == 0 {
+        // A cluster is new until its catalog has an entry. One that already serves needs only a majority.
+        let is_new = topology.logs.contains_key(&CATALOG) && !topology.has_catalog();
+        if setup.awaits_founders && is_new {
             shard.peers.awaited_founders = shard.cx.config.voters.iter().map(|it| it.id).collect();
         }
         shard.peers().update_links();

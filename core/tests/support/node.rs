@@ -15,7 +15,7 @@ use ringwood_core::shard::{
     ColdRead, Config, Effect, Effects, Event, Input, LogName, OpenError, Outgoing, Query, Request,
     Setup, Shape, Shard, Share, Slab, Source, Voter, WIRE_VERSION, directory_tag,
 };
-use ringwood_core::topology::{Level, Report, Topology};
+use ringwood_core::topology::{Level, Report, Retention, Topology};
 
 use super::client::{CLIENT, Client};
 use super::wire::{assemble, encode};
@@ -116,7 +116,6 @@ impl Node {
             shard: ShardId(0),
             voters: (0..node_count).map(id).map(voter).collect(),
             logs: (1..=log_count).map(log).collect(),
-            retention: BTreeMap::new(),
             seed: 1,
             version: "test".into(),
             storage: "test".into(),
@@ -182,6 +181,15 @@ impl Node {
         let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
         let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
         (topology.level, self.setup.shared_percent_min) = (level, Some(share));
+    }
+
+    /// Gives a log these limits, from the next start on.
+    pub(crate) fn retain(&mut self, group: GroupId, retention: Retention) {
+        let mut fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
+        let log = fixed.logs.get_mut(&group).expect("the log exists");
+        Arc::make_mut(log).retention = Some(retention);
+        self.topology = Some(Arc::new(fixed));
+        self.setup.wire_version = WIRE_VERSION;
     }
 
     /// The file that a pending operation shares.

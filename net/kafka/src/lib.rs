@@ -243,7 +243,8 @@ impl ListenerBuilder {
         self
     }
 
-    /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address.
+    /// Starts serving, with one thread for each of the node's shards. Fails if clients could not connect to the advertised address,
+    /// or if the port is beyond loopback and the node has neither TLS nor `allow_plaintext`.
     pub fn start(self, node: &Node) -> io::Result<Listener> {
         let Self { ports, options, tokens } = self;
         let (sockets, ports): (_, Vec<_>) =
@@ -254,6 +255,10 @@ impl ListenerBuilder {
                 io::ErrorKind::InvalidInput,
                 format!("Kafka clients cannot connect to {advertised}"),
             ));
+        }
+        // A port with logins of its own accepts plaintext only if they name it.
+        for port in ports.iter().filter(|it| it.methods.is_none()) {
+            node.check_port(port.address).map_err(io::Error::other)?;
         }
         let client = node
             .client_builder()

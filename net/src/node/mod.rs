@@ -12,6 +12,7 @@ pub(super) mod memory;
 mod names;
 #[doc(hidden)]
 pub mod observe;
+mod plaintext;
 #[doc(hidden)]
 pub mod recover;
 #[doc(hidden)]
@@ -22,7 +23,6 @@ mod secure;
 mod start;
 pub(super) mod unpin;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -30,11 +30,15 @@ use std::time::Duration;
 
 use crossbeam::channel::Receiver;
 use ringwood_core::id::NodeId;
-use ringwood_core::shard::{Retention, Shape};
+use ringwood_core::shard::Shape;
 
+#[doc(hidden)]
+pub use self::check::Rehearsal;
 use self::entrances::Entrances;
 use self::memory::MemoryLock;
 pub use self::observe::NodeMetrics;
+#[doc(hidden)]
+pub use self::plaintext::{PLAINTEXT_OPT_IN_FILE, TLS_REQUIRED_FILE};
 pub(crate) use self::start::listen_on;
 #[doc(hidden)]
 pub use self::start::{loopback_warning, raise_descriptor_limit};
@@ -63,6 +67,8 @@ pub struct NodeBuilder {
     dir: PathBuf,
     listener: Option<Socket>,
     listen: Option<SocketAddr>,
+    listen_fallback: Option<SocketAddr>,
+    other_ports: Vec<SocketAddr>,
     voters: Option<Vec<VoterAddress>>,
     dialled: Vec<VoterAddress>,
     expected_name: Option<String>,
@@ -74,7 +80,6 @@ pub struct NodeBuilder {
     is_polled: bool,
     shape: Shape,
     timing: timing::Timing,
-    retention: BTreeMap<String, Retention>,
     cpus: Option<Vec<usize>>,
     balances_leaders: bool,
     memory: memory::Settings,
@@ -83,6 +88,7 @@ pub struct NodeBuilder {
     gossip_key_file: Option<PathBuf>,
     tls: Option<Tls>,
     tls_mode: TlsMode,
+    allows_plaintext: bool,
 }
 
 /// A running node. Dropping it stops it and waits. Tasks can share it in an `Arc`.
@@ -101,7 +107,7 @@ pub struct NodeBuilder {
 ///     voters: voters.collect(),
 ///     logs: vec!["orders".into()],
 /// };
-/// let node = Node::builder(dir).create_if_missing(layout).start()?;
+/// let node = Node::builder(dir).create_if_missing(layout).allow_plaintext(true).start()?;
 /// node.stopped().await?;
 /// # Ok(())
 /// # }
@@ -125,6 +131,7 @@ pub struct Node {
     gossip: Mutex<Option<Service>>,
     threads: Threads,
     security: Security,
+    reach: plaintext::Reach,
     _entrances: Entrances,
 }
 
@@ -136,6 +143,8 @@ impl Node {
             dir: dir.into(),
             listener: None,
             listen: None,
+            listen_fallback: None,
+            other_ports: Vec::new(),
             voters: None,
             dialled: Vec::new(),
             expected_name: None,
@@ -147,7 +156,6 @@ impl Node {
             is_polled: false,
             shape: Shape::STANDARD,
             timing: timing::Timing::DEFAULT,
-            retention: BTreeMap::new(),
             cpus: None,
             balances_leaders: true,
             memory: memory::Settings::default(),
@@ -156,6 +164,7 @@ impl Node {
             gossip_key_file: None,
             tls: None,
             tls_mode: TlsMode::default(),
+            allows_plaintext: false,
         }
     }
 
@@ -317,6 +326,14 @@ impl NodeBuilder {
         self
     }
 
+    /// The address to listen on if this machine lacks the node's own, or its name leads to loopback.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listen_fallback(mut self, address: SocketAddr) -> Self {
+        self.listen_fallback = Some(address);
+        self
+    }
+
     /// Uses an already bound listener, so that its port can be shared before startup.
     #[cfg_attr(not(api_check), doc(hidden))]
     #[must_use]
@@ -408,14 +425,6 @@ impl NodeBuilder {
     #[must_use]
     pub fn send_late(mut self) -> Self {
         self.shape.sends_early = false;
-        self
-    }
-
-    /// Sets a log's retention policy, applied while this node leads it. By default everything is
-    /// kept. A log that does not exist at the start only gets a notice, unless the catalog has never changed.
-    #[must_use]
-    pub fn retain(mut self, log: impl Into<String>, retention: Retention) -> Self {
-        self.retention.insert(log.into(), retention);
         self
     }
 

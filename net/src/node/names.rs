@@ -1,4 +1,4 @@
-//! Resolves the names of nodes and logs in a node's settings.
+//! Resolves the names of nodes in a node's settings.
 //!
 //! Settings outlive what they name, and all nodes may share them. An unknown name therefore only gets a
 //! warning, unless the catalog has never changed: then it is a mistake.
@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use ringwood_core::catalog::Catalog;
-use ringwood_core::id::{GroupId, NodeId};
-use ringwood_core::shard::Retention;
+use ringwood_core::id::NodeId;
 
 use crate::config::Identity;
 use crate::config::VoterAddress;
@@ -22,14 +21,6 @@ pub(super) struct Names<'a> {
 impl<'a> Names<'a> {
     pub(super) fn new(founding: &'a Identity, catalog: &'a Catalog) -> Self {
         Self { founding, catalog, warnings: Vec::new() }
-    }
-
-    fn on_unknown(&mut self, setting: &str, error: StartError) -> Result<(), StartError> {
-        if self.catalog.topology().revision == 0 {
-            return Err(error);
-        }
-        self.warnings.push(format!("{setting} is ignored: {error}"));
-        Ok(())
     }
 
     /// A founder's name stays valid after its removal.
@@ -55,25 +46,11 @@ impl<'a> Names<'a> {
                 cluster: self.founding.cluster_name.clone(),
                 voters: names.join(", "),
             };
-            self.on_unknown("an address", error)?;
+            if self.catalog.topology().revision == 0 {
+                return Err(error);
+            }
+            self.warnings.push(format!("an address is ignored: {error}"));
         }
         Ok(addresses)
-    }
-
-    pub(super) fn retention(
-        &mut self,
-        current: &Identity,
-        settings: BTreeMap<String, Retention>,
-    ) -> Result<BTreeMap<GroupId, Retention>, StartError> {
-        let mut by_group = BTreeMap::new();
-        for (name, retention) in settings {
-            if let Some(log) = current.logs.iter().find(|it| it.name == name) {
-                by_group.insert(log.group, retention);
-            } else {
-                let cluster = current.cluster_name.clone();
-                self.on_unknown("a retention", StartError::UnknownLog { name, cluster })?;
-            }
-        }
-        Ok(by_group)
     }
 }

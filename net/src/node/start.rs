@@ -1,6 +1,6 @@
 //! Starts a node: opens its directory, listens, and launches its threads.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use rustix::process::Resource;
 
 use super::check::Checked;
 use super::entrances::Entrances;
-use super::{Node, NodeBuilder, backend, cores_for, memory};
+use super::{Node, NodeBuilder, backend, cores_for, memory, plaintext};
 use crate::config;
 use crate::config::{ConfigError, Founding, Identity, catalog_file};
 use crate::control::{ControlThread, Setup, ask_before_start};
@@ -34,7 +34,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeBuilder {
     fn shard_setup(&self) -> shard::Setup {
-        self.timing.setup(self.balances_leaders, self.layout.is_some())
+        self.timing.setup(self.balances_leaders)
     }
 
     /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the
@@ -52,9 +52,20 @@ impl NodeBuilder {
         let founding = Founding::read(&self.dir)?;
         // Lock first, so that a second process changes nothing.
         let directory = Directory::open(&self.dir, self.access)?;
-        let Checked { catalog, addresses, relayed, topology, identity, key, retention, warnings } =
-            self.check_against(&founding)?;
+        let Checked {
+            catalog,
+            addresses,
+            relayed,
+            topology,
+            identity,
+            key,
+            address,
+            history,
+            reach,
+            warnings,
+        } = self.check_against(&founding)?;
         let shard_setup = self.shard_setup();
+        let tls_mode = self.mode_in_use();
         let shard_count = usize::from(topology.shard_count);
         let shares = self.memory.divide_or_least(shard_count);
         let cpus = self.cpus.unwrap_or_else(|| match shard_count {
@@ -87,11 +98,9 @@ impl NodeBuilder {
         let is_address_chosen = self.listener.is_some() || self.listen.is_some();
         let listener = match self.listener {
             Some(listener) => listener,
-            None => listen(self.listen, &identity)?,
+            None => listen_on(address)?,
         };
-        let address = listener
-            .local_address()
-            .map_err(|error| StartError::Listen { address: ([0, 0, 0, 0], 0).into(), error })?;
+        let address = local_address(&listener)?;
         let (io_backend, probe) = backend::choose(self.io_backend, &self.ring)?;
         let calibration = directory.calibrate_on(io_backend)?;
         let memory = self.locks_memory.then(memory::lock);
@@ -101,6 +110,14 @@ impl NodeBuilder {
         }
         if let Some(cause) = probe.fallback_cause() {
             notices.report(format!("using epoll, because {cause}"));
+        }
+
+        match history.record(&self.dir, tls_mode) {
+            Ok(()) => {}
+            Err(error) if plaintext::is_disk_full(&error) => notices.report(format!(
+                "cannot record whether this node requires TLS: {error}; free some space, and restart the node"
+            )),
+            Err(error) => return Err(ConfigError::Io { path: self.dir, error }.into()),
         }
 
         let tls_listener = has_tls.then(|| listener.clone());
@@ -116,7 +133,6 @@ impl NodeBuilder {
                 start: 0,
                 shard: ShardId(0),
                 voters: if has_joined { Vec::new() } else { founding.identity.voters },
-                retention,
                 logs: founding.identity.logs,
                 seed: 0,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -178,6 +194,7 @@ impl NodeBuilder {
             control,
             threads,
             security,
+            reach,
             _entrances: entrances,
             gossip: Mutex::new(Some(gossip)),
             board,
@@ -193,7 +210,35 @@ impl NodeBuilder {
         })
     }
 
-    /// Validates the settings that do not name a voter or a log.
+    /// Unless an address is given, a node takes the first of its own addresses that this machine has.
+    pub(super) fn listen_address(&self, identity: &Identity) -> Result<SocketAddr, StartError> {
+        if let Some(listener) = &self.listener {
+            return local_address(listener);
+        }
+        if let Some(address) = self.listen {
+            return Ok(address);
+        }
+        let own = identity.address();
+        let resolved = own.to_socket_addrs().map(Vec::from_iter);
+        let is_local = |it: &SocketAddr| UdpSocket::bind((it.ip(), 0)).is_ok();
+        let local = resolved.iter().flatten().copied().find(is_local);
+        if let Some(fallback) = self.listen_fallback {
+            let usable = local.filter(|it| loopback_warning(own, *it).is_none());
+            return Ok(usable.unwrap_or(fallback));
+        }
+        let unresolved = |error| StartError::Resolve {
+            node: identity.node_name.clone(),
+            address: own.into(),
+            error,
+        };
+        // Binding an address of another machine fails with the cause.
+        let first = resolved.map_err(unresolved)?.first().copied();
+        local.or(first).ok_or_else(|| {
+            unresolved(std::io::Error::other("the host name resolves to no address"))
+        })
+    }
+
+    /// Validates the settings that do not name a voter.
     pub(super) fn check(&self, shard_count: usize) -> Result<(), String> {
         self.timing.check()?;
         if !is_label(&self.rack) {
@@ -250,24 +295,9 @@ pub fn loopback_warning(address: &str, listening: SocketAddr) -> Option<String> 
     ))
 }
 
-/// Listens on the first of the node's own addresses that this machine has.
-fn listen(requested: Option<SocketAddr>, identity: &Identity) -> Result<Socket, StartError> {
-    if let Some(address) = requested {
-        return listen_on(address);
-    }
-    let unresolved = |error| StartError::Resolve {
-        node: identity.node_name.clone(),
-        address: identity.address().into(),
-        error,
-    };
-    let mut result = Err(unresolved(std::io::Error::other("the host name resolves to no address")));
-    for address in identity.address().to_socket_addrs().map_err(unresolved)? {
-        result = listen_on(address);
-        if !matches!(result, Err(StartError::Listen { .. })) {
-            break;
-        }
-    }
-    result
+fn local_address(listener: &Socket) -> Result<SocketAddr, StartError> {
+    let unknown = ([0, 0, 0, 0], 0).into();
+    listener.local_address().map_err(|error| StartError::Listen { address: unknown, error })
 }
 
 /// Binds with retries. The kernel releases a killed process's listener only after tearing down its

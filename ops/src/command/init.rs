@@ -1,5 +1,6 @@
 //! `init`: creates a data directory. `ringwood-net` validates the layout before writing anything.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ringwood_core::id::NodeId;
@@ -21,7 +22,7 @@ use super::unasked::{Unasked, print_steps};
 ///
 /// To found a cluster, run this on each of its first nodes with the same --cluster, --voters,
 /// --shards and --logs (in the same order), then run 'serve'. Nodes with different settings refuse
-/// to connect to each other.
+/// to connect to each other. The cluster serves once all of them have met.
 ///
 /// To add a node later, give --join and --address instead, run 'serve', and then 'member add' or
 /// 'member replace'. Joining a secure cluster needs --tls-cert with the new node's certificate.
@@ -137,8 +138,18 @@ fn found(args: &Args) -> Result<Exit, Failure> {
     } else if shard_count > cores {
         output::message(format!("note: {shard_count} shards will share {cores} cores"));
     }
-    output::message(format!("next: ringwood serve {dir}"));
+    let own = layout.voters.iter().find(|it| it.name == *node).expect("the node is a voter");
+    output::message(format!("next: ringwood serve {dir}{}", security_hint(own)));
     Ok(Exit::Ok)
+}
+
+/// What `serve` needs at this address, as the end of its command line.
+fn security_hint(node: &VoterAddress) -> String {
+    let is_loopback = node.address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    if is_loopback || node.address.starts_with("localhost:") {
+        return String::new();
+    }
+    format!(" --tls-cert {}.crt, or with --allow-plaintext on a trusted network", node.name)
 }
 
 pub(crate) fn layout_failure(error: &ConfigError) -> Failure {
@@ -219,7 +230,7 @@ async fn join(args: Args, address: String, global: &Global) -> Result<Exit, Fail
     let tls = match (principal, &global.tls.tls_cert) {
         (Some(Principal::Node(_)), Some(file)) => format!(" --tls-cert {}", file.display()),
         (Some(_), _) => format!(" --tls-cert {name}.crt"),
-        (None, _) => String::new(),
+        (None, _) => security_hint(&node),
     };
     output::message(format!("next: ringwood serve {dir}{tls}\nthen: {then}"));
     Ok(Exit::Ok)

@@ -69,6 +69,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The addresses of the listeners without logins of their own. They accept plaintext if the node does.
+    pub(super) fn inheriting_addresses(&self) -> Vec<SocketAddr> {
+        let ports = self.ports.iter().filter(|it| it.methods.is_none());
+        ports.map(|it| it.address).collect()
+    }
+
     /// Keeps the certificates and the provider's keys current, for as long as this runtime runs.
     pub(super) fn follow(self, node: &Node, listener: &Listener) {
         for port in self.ports.iter().filter(|it| it.has_tls() && it.certificate.is_none()) {

@@ -309,23 +309,19 @@ mod tests {
                 "r init d --cluster=c --node=a --voters a=h:1,b=h:2 --logs x,y",
             ),
             (
-                "r|serve|d|--retain-for|a=1w, b = 1m 30s,|--spin|Never",
-                "r serve d --retain-for a=168h,b=90s --spin never",
+                "r|serve|d|--voters|a=h:1, b = h:2,|--spin|Never",
+                "r serve d --voters a=h:1,b=h:2 --spin never",
             ),
             ("r|bench|--log|a, b,", "r bench --log a,b"),
         ] {
             let (loose, plain) = (typed(loose).expect(loose), parsed(plain).expect(plain));
             assert_eq!(format!("{loose:?}"), format!("{plain:?}"));
         }
-        for line in [
-            "r|status|--endpoints|,",
-            "r|serve|d|--retain-for|,",
-            "r|serve|d|--retain-for|a=1M",
-            "r|serve|d|--retain-size|a=1,5GB",
-        ] {
+        for line in ["r|status|--endpoints|,", "r|serve|d|--voters|,", "r|serve|d|--voters|a=h:1,2"]
+        {
             assert!(typed(line).is_err(), "{line}");
         }
-        let path = typed("r|serve|--retain-for|a=1d|x, y,").expect("a directory");
+        let path = typed("r|serve|--voters|a=h:1|x, y,").expect("a directory");
         assert!(format!("{path:?}").contains("\"x, y,\""));
     }
 

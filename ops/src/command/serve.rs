@@ -2,28 +2,26 @@
 
 mod check;
 mod next_start;
+mod retention;
 #[cfg(test)]
 mod settings_tests;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_bench::environment::IS_DEBUG_BUILD;
-use ringwood_core::shard::Retention;
 use ringwood_core::topology::CATALOG;
 use ringwood_net::config::read_topology;
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, NodeBuilder, VoterAddress};
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::flags::{parse_log_name, parse_name};
+use ringwood_ops::cli::flags::parse_name;
 use ringwood_ops::cli::signals::{Hangup, Stop};
-use ringwood_ops::cli::units::{parse_age, parse_duration, parse_size};
+use ringwood_ops::cli::units::{parse_duration, parse_size};
 use ringwood_ops::cli::{address, logging, output, refusal, settings};
 use ringwood_ops::offline::put_back;
-use ringwood_ops::remote::survey;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use sd_notify::NotifyState;
 
@@ -46,7 +44,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
     after_help = "\
 Examples:
   ringwood serve /var/lib/ringwood
-  ringwood serve /var/lib/ringwood --listen 0.0.0.0:7401
+  ringwood serve /var/lib/ringwood --listen 0.0.0.0:7401 --tls-cert certs/node-1.crt
   ringwood serve --config /etc/ringwood/ringwood.toml --poll=false --unset kafka
   ringwood serve --config /etc/ringwood/ringwood.toml --check"
 )]
@@ -57,6 +55,10 @@ pub(crate) struct Args {
     /// Address to listen on [default: this node's voter address]
     #[arg(long, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::NODE_PORT))]
     listen: Option<SocketAddr>,
+
+    /// Address to listen on without --listen, if the voter address is not this machine's; for containers
+    #[arg(long, hide = true, value_name = "HOST:PORT", value_parser = |it: &str| address::socket(it, address::NODE_PORT))]
+    listen_fallback: Option<SocketAddr>,
 
     /// Refuse to start unless DIR belongs to this node
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
@@ -72,15 +74,8 @@ pub(crate) struct Args {
     #[arg(value_delimiter = ',', value_parser = parse_voter)]
     dial: Vec<VoterAddress>,
 
-    /// Delete a log's oldest segments once it exceeds this size (10GB, 512MiB); set on every node
-    #[arg(long, value_name = "LOG=SIZE,..", value_delimiter = ',')]
-    #[arg(value_parser = parse_retained_size)]
-    retain_size: Vec<(String, u64)>,
-
-    /// Delete a log's records after this age (90min, 7d, 1month); set on every node
-    #[arg(long, value_name = "LOG=AGE,..", value_delimiter = ',')]
-    #[arg(value_parser = parse_retained_age)]
-    retain_for: Vec<(String, Duration)>,
+    #[command(flatten)]
+    retention: retention::Flags,
 
     /// Encrypt gossip with this key (create it with 'openssl rand -hex 32'); set on every node [default with TLS: gossip.key beside the certificate]
     #[arg(long, value_name = "FILE")]
@@ -218,49 +213,8 @@ pub(super) fn parse_spin(text: &str) -> Result<SpinMode, String> {
     }
 }
 
-fn parse_retained_size(text: &str) -> Result<(String, u64), String> {
-    let (log, size) = parse_of_log(text, "log-0=10GiB")?;
-    Ok((log, parse_size(size)?))
-}
-
-fn parse_retained_age(text: &str) -> Result<(String, Duration), String> {
-    let (log, age) = parse_of_log(text, "log-0=7d")?;
-    Ok((log, parse_age(age)?))
-}
-
-fn parse_of_log<'a>(text: &'a str, example: &str) -> Result<(String, &'a str), String> {
-    let wrong = || format!("'{text}' lacks a log name; for example: {example}");
-    let (log, value) = text.split_once('=').ok_or_else(wrong)?;
-    Ok((parse_log_name(log)?, value))
-}
-
-/// Merges the size and age limits by log.
-fn retentions(
-    sizes: Vec<(String, u64)>,
-    ages: Vec<(String, Duration)>,
-) -> Result<BTreeMap<String, Retention>, Failure> {
-    let set = |limit: &mut Option<u64>, value, flag, log: &str| match limit.replace(value) {
-        Some(other) if other != value => {
-            Err(Failure::new(Exit::Usage, format!("{flag} has two values for {log}"))
-                .fix("name each log once"))
-        }
-        _ => Ok(()),
-    };
-    let mut retentions: BTreeMap<String, Retention> = BTreeMap::new();
-    for (log, size) in sizes {
-        let retention = retentions.entry(log.clone()).or_default();
-        set(&mut retention.bytes, size, "--retain-size", &log)?;
-    }
-    for (log, age) in ages {
-        // Rounded up, so that nothing is deleted early.
-        let seconds = age.as_secs() + u64::from(age.subsec_nanos() > 0);
-        let retention = retentions.entry(log.clone()).or_default();
-        set(&mut retention.seconds, seconds, "--retain-for", &log)?;
-    }
-    Ok(retentions)
-}
-
-fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<NodeBuilder, Failure> {
+fn builder(args: &Args, kafka: Option<&kafka::Plan>) -> Result<NodeBuilder, Failure> {
+    args.retention.refuse()?;
     let mut ring = RingOptions { spin: args.spin, ..RingOptions::default() };
     ring.setup.without = args.without.clone();
     let mut builder = Node::builder(&args.dir)
@@ -276,6 +230,7 @@ fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<Node
         .rack(args.rack.clone().unwrap_or_default())
         .set_aside_in(args.set_aside.place())
         .own_process(args.kafka.memory_bounds())
+        .other_ports(kafka.map(kafka::Plan::inheriting_addresses).unwrap_or_default())
         .lock_memory();
     if let Some(size) = args.memory {
         builder = builder.memory(usize::try_from(size).unwrap_or(usize::MAX));
@@ -302,14 +257,14 @@ fn builder(args: &Args, retentions: &BTreeMap<String, Retention>) -> Result<Node
     if let Some(address) = args.listen {
         builder = builder.listen(address);
     }
+    if let Some(address) = args.listen_fallback {
+        builder = builder.listen_fallback(address);
+    }
     if let Some(name) = &args.node {
         builder = builder.expect_name(name);
     }
     if !args.voters.is_empty() {
         builder = builder.voters(args.voters.clone());
-    }
-    for (log, retention) in retentions {
-        builder = builder.retain(log, *retention);
     }
     Ok(builder)
 }
@@ -334,8 +289,7 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     let kafka = plan.as_ref().map(|it| args.kafka.bind(it)).transpose()?;
     let ports = Vec::from_iter(kafka.iter().flat_map(|it| it.ports().cloned()));
     let http = args.http.bind()?;
-    let mut retentions = retentions(args.retain_size.clone(), args.retain_for.clone())?;
-    let builder = builder(&args, &retentions)?;
+    let builder = builder(&args, plan.as_ref())?;
     let watch = next_start::Watch::new(&args);
     // A stalled disk can block startup, and must not block signal handling.
     let dir = args.dir.clone();
@@ -386,18 +340,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
         }
         if let Some(server) = &http {
             output::message(format!("http: {}", server.url()));
-        }
-        if let Ok(topology) = read_topology(&args.dir) {
-            retentions.retain(|name, _| topology.logs.values().any(|it| it.name == *name));
-        }
-        if retentions.is_empty() {
-            output::message("retention: unlimited, except as set by 'log create' or 'log alter'");
-        }
-        for (log, limits) in retentions {
-            output::message(format!(
-                "retention of {log}: {}",
-                survey::Retention::from(limits).text()
-            ));
         }
     }
     if let (Some(server), Some(_)) = (&http, args.die_with) {
@@ -488,19 +430,6 @@ pub(super) fn parse_pid(text: &str) -> Result<Pid, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retention_is_never_shorter_than_what_was_typed() {
-        let of = |list: &str| {
-            let ages = list.split(',').map(|text| parse_retained_age(text).expect(text));
-            retentions(Vec::new(), ages.collect())
-                .map(|all| all["a"].seconds)
-                .map_err(|failure| failure.exit())
-        };
-        assert_eq!(of("a=1500ms"), Ok(Some(2)));
-        assert_eq!(of("a=7d,a=1w"), Ok(Some(604_800)));
-        assert_eq!(of("a=7d,a=1h"), Err(Exit::Usage));
-    }
 
     #[test]
     fn cpu_lists_are_read_as_people_type_them() {

@@ -26,6 +26,9 @@ pub(crate) struct Flags {
     /// To move a running cluster to TLS, restart every node with each mode in turn [default: require]
     #[arg(long, value_name = "MODE", requires = "tls_cert", ignore_case = true)]
     tls_mode: Option<Mode>,
+    /// Without --tls-cert, let the node and its Kafka ports listen beyond loopback; anyone who reaches them has all rights
+    #[arg(long)]
+    allow_plaintext: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -72,7 +75,7 @@ impl Flags {
         gossip_key: Option<&Path>,
     ) -> Result<NodeBuilder, Failure> {
         let Some(tls) = self.load()? else {
-            return Ok(builder);
+            return Ok(builder.allow_plaintext(self.allow_plaintext));
         };
         builder = builder.tls(tls);
         if gossip_key.is_none()

@@ -17,6 +17,7 @@ mod dev;
 mod disk_failure;
 mod distance;
 mod diverged;
+mod founders;
 mod full_disk;
 mod gossip;
 mod growth;

@@ -9,7 +9,6 @@ use std::error::Error;
 use std::time::Duration;
 
 use ringwood_core::frame::code::{NotCommittedReason, ReadMode};
-use ringwood_core::shard::Retention;
 use ringwood_net::client::{Client, Outcome};
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Layout, Node, StartError, VoterAddress};
@@ -87,16 +86,15 @@ fn an_embedded_node() -> Result<(), Box<dyn Error>> {
     };
     ringwood_net::init(dir.path(), &layout)?;
     assert_eq!(Identity::read(dir.path())?.cluster_name, "shop");
-    let start = |log: &str| {
+    let start = |name: &str| {
         Node::builder(dir.path())
             .listen(([127, 0, 0, 1], 0).into())
-            .expect_name("n1".to_owned())
-            .retain(log, Retention { bytes: Some(1 << 30), seconds: None })
+            .expect_name(name.to_owned())
             .start()
     };
     assert_eq!(start("other").err().as_ref().map(blame), Some("configuration"));
-    let node = start("orders")?;
+    let node = start("n1")?;
     assert_eq!((node.name(), node.is_running()), ("n1", true));
-    assert_eq!(start("orders").err().as_ref().map(blame), Some("disk"));
+    assert_eq!(start("n1").err().as_ref().map(blame), Some("disk"));
     Ok(node.stop()?)
 }

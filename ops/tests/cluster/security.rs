@@ -12,6 +12,7 @@ mod logins;
 mod namespaces;
 mod nodes;
 mod oauth;
+mod plaintext;
 mod revocation;
 mod self_check;
 mod stale_nodes;
@@ -55,6 +56,12 @@ pub(crate) fn serve(fleet: &mut Fleet, name: &str, args: &str) {
     let log = File::create(fleet.dir(&format!("{name}.log"))).unwrap();
     let served = start(fleet.command(&format!("serve {name} --spin never {args}")).stderr(log));
     fleet.running.insert(name.into(), served);
+}
+
+/// Restarts a node without a certificate, by way of the mode `allow`.
+fn turn_tls_off(fleet: &mut Fleet, name: &str) {
+    serve(fleet, name, &format!("--tls-cert certs/{name}.crt --tls-mode allow"));
+    serve(fleet, name, "");
 }
 
 /// Makes a change that needs a node that has just started. On a busy machine, its first handshakes can

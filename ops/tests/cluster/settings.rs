@@ -57,27 +57,43 @@ fn a_node_runs_from_a_file_and_a_client_from_a_profile() {
 }
 
 #[test]
-fn settings_that_name_a_deleted_log_or_a_removed_node_only_get_a_warning() {
+fn settings_that_name_a_removed_node_only_get_a_warning() {
     let mut fleet = Fleet::init(1, "--logs a");
     let file = fleet.dir("s.toml");
-    let settings = "retain-for = { a = '1d', audit = '1y' }\n";
+    let settings = "voters = { n2 = '127.0.0.1:1' }\n";
     fs::write(&file, settings.to_owned() + &" ".repeat(1 << 20)).unwrap();
     fleet.fails(2, "serve n1 --config s.toml", "larger than 1 MiB");
     fs::write(&file, settings).unwrap();
-    fleet.fails(5, "serve n1 --config s.toml", "has no log \"audit\"");
+    fleet.fails(5, "serve n1 --config s.toml", "\"n2\" is not a voter");
 
     fleet.serve("n1", "");
     fleet.await_health();
-    fleet.run("log create audit");
     fleet.register("n2", "");
     fleet.change("member remove n2");
-    fleet.run("log delete audit --yes");
-    let voters = format!("--voters n2={}", fleet.addresses["n2"]);
-    serve(&mut fleet, "n1", &format!("--config s.toml {voters}"));
-    await_log(&fleet, "n1", "ignored: cluster \"c\" has no log \"audit\"");
+    serve(&mut fleet, "n1", "--config s.toml");
     await_log(&fleet, "n1", "ignored: \"n2\" is not a voter");
-    let log = fs::read_to_string(fleet.dir("n1.log")).unwrap();
-    assert!(log.contains("retention of a:") && !log.contains("retention of audit"));
+}
+
+#[test]
+fn serve_refuses_a_limit_of_its_own_and_prints_the_command_that_sets_it() {
+    let mut fleet = Fleet::init(1, "--logs a,b");
+    fs::write(fleet.dir("s.toml"), "retain-for = { a = '7d', b = '1h' }").unwrap();
+    let commands = "ringwood log alter a --retain-for 7d && ringwood log alter b --retain-for 1h";
+    // The name is refused too, so a node that accepts the limit does not keep running.
+    let serve = "serve n1 --node other";
+    for args in ["--retain-for a=7d,b=1h", "--config s.toml", "--config s.toml --check"] {
+        fleet.fails(2, &format!("{serve} {args}"), commands);
+    }
+    let mut by_variable = fleet.command(serve);
+    by_variable.env("RINGWOOD_SERVE_RETAIN_SIZE", "a=1GB");
+    exits(&mut by_variable, "", 2, "ringwood log alter a --retain-size 1GB");
+
+    fleet.serve("n1", "");
+    fleet.await_health();
+    for command in commands.split(" && ") {
+        fleet.change(command.trim_start_matches("ringwood "));
+    }
+    assert_eq!(fleet.json("log describe a")["retention"]["seconds"], "604800");
 }
 
 #[test]

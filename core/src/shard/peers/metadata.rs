@@ -47,9 +47,9 @@ fn welcome(config: &Config, topology: &Topology) -> Welcome {
     }
 }
 
-fn settings(config: &Config, topology: &Topology) -> v2::Message {
+fn settings(topology: &Topology) -> v2::Message {
     let retention = user_logs(topology).filter_map(|(group, log)| {
-        let limit = log.retention.as_ref().or(config.retention.get(&group))?;
+        let limit = log.retention?;
         Some(LogRetention {
             bytes: limit.bytes.unwrap_or(u64::MAX),
             seconds: limit.seconds.unwrap_or(u64::MAX),
@@ -71,7 +71,7 @@ impl Peers<'_> {
         let Metadata { current, subscribers, .. } = &mut self.peers.metadata;
         let (config, topology) = (&self.cx.config, &self.cx.topology);
         let (settings, welcome) =
-            current.get_or_insert_with(|| (settings(config, topology), welcome(config, topology)));
+            current.get_or_insert_with(|| (settings(topology), welcome(config, topology)));
         let mut frame = self.cx.encoder.frame(welcome);
         if version >= v2::VERSION {
             subscribers.insert(connection);

@@ -19,7 +19,6 @@ use crate::shard::common::Slot;
 use crate::shard::replicas::Group;
 use crate::shard::shape::GRANULE_COUNT_MAX;
 use crate::shard::{Retention, Shortage};
-use crate::topology::CATALOG;
 
 /// How often retention is checked.
 const RETENTION_PAUSE: Nanos = Nanos::from_millis(1_000);
@@ -194,10 +193,8 @@ impl Requests<'_> {
         }
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
-            let own = self.cx.config.retention.get(&group.id()).filter(|_| group.id() != CATALOG);
             let (log, tiering) = (group.log(), group.log().tiering);
-            let total =
-                log.retention.or(own.copied()).filter(|_| log.restoring.is_none() && may_delete);
+            let total = log.retention.filter(|_| log.restoring.is_none() && may_delete);
             let start = total.map_or(Offset(0), |it| self.retained_from(slot, it, false));
             if tiering.has_been_on() {
                 let local_start = tiering.local().map(|it| self.retained_from(slot, it, true));
@@ -241,7 +238,6 @@ impl Requests<'_> {
                 date = UnixSeconds(0);
             }
             let dated = group.segments().kept_from(&by_age, date);
-            let is_own_limit = !is_local && group.log().retention.is_none();
             let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
             let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
                 millis.saturating_mul(1_000_000).max(age.0 / GRANULE_COUNT_MAX)
@@ -258,9 +254,8 @@ impl Requests<'_> {
             let sampled = expiry.advance(self.cx.now, end, age, step);
             let own = sampled.max(dated.unwrap_or_default());
             kept = kept.max(self.old_for_majority(slot, seconds, own, is_local));
-            // The peers may lack a limit from this node's options. Samples need no wall clock,
-            // and an age of 0 needs no clock at all.
-            if is_own_limit || seconds == 0 {
+            // An age of 0 needs no clock.
+            if seconds == 0 {
                 kept = kept.max(Some(sampled));
             }
         }

@@ -3,7 +3,8 @@
 //! The offsets and headers of trimmed appends are kept, so that the final audit can still check the whole
 //! log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::journal::{Appended, Content};
 use crate::archive::Archived;
@@ -18,6 +19,7 @@ use crate::sim::report::marks::Marks;
 use crate::sim::rng::{Rng, hash};
 use crate::sim::world::network::Party;
 use crate::sim::world::node::Process;
+use crate::topology::Topology;
 
 /// The initial wall-clock time. Any value but the Unix epoch would do.
 const START_DATE: UnixSeconds = UnixSeconds(1_800_000_000);
@@ -156,11 +158,15 @@ impl TrimHistory {
     }
 }
 
-/// The retention policy of each log.
-pub(crate) fn retention(swarm: &Swarm, groups: &[GroupId]) -> BTreeMap<GroupId, Retention> {
+/// Gives the logs of a founding topology the swarm's limits.
+pub(crate) fn with_retention(swarm: &Swarm, mut topology: Topology) -> Topology {
     let retention = bounds(swarm);
-    let groups = groups.iter().filter(|_| retention != Retention::default());
-    groups.map(|group| (*group, retention)).collect()
+    if retention != Retention::default() {
+        for log in topology.logs.values_mut() {
+            Arc::make_mut(log).retention = Some(retention);
+        }
+    }
+    topology
 }
 
 fn bounds(swarm: &Swarm) -> Retention {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::catalog::access::{Grant, Right};
 use crate::catalog::{Action, Catalog, Change, Health, LogOptions};
 use crate::id::{GroupId, Nanos, NodeId, UnixSeconds};
+use crate::sim::check::trims;
 use crate::sim::clients::AnyClient;
 use crate::sim::clients::model::Role;
 use crate::sim::clients::producer::Producer;
@@ -98,8 +99,8 @@ impl World<'_> {
             && (self.nodes.len() == 3 || rng.one_in(2));
         self.founder_count = rng.pick(&[3, 3, self.nodes.len()]);
         let config = node::config(0, self.founder_count, &self.groups, 0);
-        let mut catalog =
-            Catalog::founding(Topology::fixed(&config.voters, &config.logs, &self.placement));
+        let fixed = Topology::fixed(&config.voters, &config.logs, &self.placement);
+        let mut catalog = Catalog::founding(trims::with_retention(&self.burst_swarm, fixed));
         catalog.enable();
         if self.swarm.seed % 16 == 8 {
             self.history.tokens = Some(Tokens::new(self.swarm.seed));

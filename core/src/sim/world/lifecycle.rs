@@ -45,16 +45,18 @@ impl World<'_> {
         let groups = all_groups(&self.swarm, self.placement.shard_count());
         let mut config = config(node, self.founder_count, &groups, seed);
         let topology = machine.topology.clone().unwrap_or_else(|| {
-            Topology::fixed(&config.voters, &config.logs, &self.placement).into()
+            let fixed = Topology::fixed(&config.voters, &config.logs, &self.placement);
+            trims::with_retention(&self.burst_swarm, fixed).into()
         });
         config.me = machine.id;
         if config.voters.iter().all(|voter| voter.id != config.me) {
             (config.voters, config.logs) = (Vec::new(), Vec::new());
         }
         config.shard = self.shard;
-        config.retention = trims::retention(&self.burst_swarm, &self.groups);
         let (timeout_min, timeout_max) = Shard::ELECTION_TIMEOUTS;
         let setup = Setup {
+            // A fault can destroy a founder before all have met, and the checks demand progress.
+            awaits_founders: false,
             has_short_turns: self.burst_swarm.defers_upkeep(),
             writes_batches: self.burst_swarm.has_batches(),
             election_timeouts: (timeout_min, self.timeout_max.unwrap_or(timeout_max)),

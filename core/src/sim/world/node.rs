@@ -344,7 +344,6 @@ pub(crate) fn config(me: Party, node_count: usize, groups: &[GroupId], seed: u64
         shard: ShardId(0),
         voters: (0..node_count).map(voter).collect(),
         logs: groups.iter().map(log).collect(),
-        retention: BTreeMap::new(),
         seed,
         version: "sim".to_owned(),
         storage: "sim".to_owned(),

@@ -186,6 +186,7 @@ impl World<'_> {
         let mut rng = Rng::new(self.swarm.seed ^ 0x5345_5256_4943_4553);
         let options = LogOptions::default()
             .tier(true)
+            .retain_for(None)
             .retain_local_size(Some(rng.pick(&[1, 1, 40_000])))
             .retain_size(Some(self.swarm.retained_size).filter(|it| *it > 0));
         let logs = &self.operator().topology().logs.clone();

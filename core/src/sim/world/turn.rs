@@ -152,7 +152,7 @@ impl World<'_> {
         );
         let restores = marks.restores;
         oracle.check(node, &process.shard, marks);
-        // Between bursts, `swarm` has no retention, but the nodes keep theirs.
+        // Between bursts, `swarm` has no retention, but the logs keep theirs.
         if burst_swarm.retained_age_s > 0 {
             oracle.check_ages(*now);
         }

@@ -1,11 +1,13 @@
 //! What shards tell each other of their cluster's identity and of revocations.
 
-use ringwood_core::frame::v2::ClusterState;
-use ringwood_core::id::GroupId;
-use ringwood_core::shard::{Effect, Event, Shape};
-use ringwood_core::topology::{Level, Retention};
+use std::sync::Arc;
 
-use crate::support::Cluster;
+use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::id::{GroupId, ShardId};
+use ringwood_core::shard::{Effect, Event, Shape};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level, Log, Retention};
+
+use crate::support::{Cluster, Disk, Node, ids};
 
 /// A log on three nodes, with its leader and a follower.
 fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
@@ -21,6 +23,26 @@ fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
 fn tell(cluster: &mut Cluster, node: usize, identity: u64, access_revision: u64) {
     let state = ClusterState { identity, access_revision };
     cluster.nodes[node].tell(Event::Learn(state));
+}
+
+#[test]
+fn only_a_new_cluster_waits_for_a_founder_that_it_has_never_met() {
+    for (level, waits) in [(Level::V0, true), (Level::V1, false)] {
+        let node = |node| Node::new(node, 3, 0, Disk::new(Shape::SMALL.ring), Shape::SMALL);
+        let mut cluster = Cluster::of((0..3).map(node).collect(), 1);
+        let topology = Arc::make_mut(&mut cluster.topology);
+        topology
+            .logs
+            .insert(CATALOG, Arc::new(Log::new(CATALOG_NAME, ShardId(0), ids(&[0, 1, 2]))));
+        topology.level = level;
+        cluster.restart(0);
+        cluster.restart(1);
+        cluster.run(10_000);
+        let leads = |node| cluster.replica(node, CATALOG).is_some_and(|it| it.is_leader);
+        assert_eq!(leads(0) || leads(1), !waits, "{level:?}");
+        cluster.restart(2);
+        cluster.leader(CATALOG);
+    }
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn retention_deletes_segments_by_size_or_by_age() {
     ] {
         let retention = Retention { bytes, seconds };
         let mut bench = Bench::new();
-        bench.config.retention.insert(GroupId(LOG), retention);
+        bench.retain(GroupId(LOG), retention);
         // The retention setting takes effect at the restart, so nothing is deleted before it.
         bench.step(Input::Date(UnixSeconds(2_000_000)));
         bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
@@ -170,8 +170,7 @@ fn a_trim_frees_a_full_disk_whose_log_has_one_segment() {
 #[test]
 fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
     let mut bench = Bench::new();
-    let retention = bench.config.retention.entry(GroupId(LOG)).or_default();
-    retention.seconds = Some(1_000);
+    bench.retain(GroupId(LOG), Retention { bytes: None, seconds: Some(1_000) });
     assert!(bench.commits(LOG, 0, &record(100, 0)));
     for elapsed in (0..=1_500).step_by(300) {
         bench.restart();

@@ -39,9 +39,7 @@ pub fn of_start(error: StartError) -> Failure {
              address",
         ),
         StartError::WrongNode { .. } => refused(&error).fix("check the directory and --node"),
-        StartError::UnknownVoter { .. } => refused(&error),
-        StartError::UnknownLog { .. } => refused(&error)
-            .fix("check the name; a topic's retention is set by 'ringwood topic alter'"),
+        StartError::UnknownVoter { .. } | StartError::UnknownLog { .. } => refused(&error),
         StartError::Thread(_) => refused(&error).fix("raise the limit on processes (ulimit -u)"),
     }
 }

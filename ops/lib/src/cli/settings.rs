@@ -114,7 +114,8 @@ pub fn complete(
         .filter(|(_, value)| !value.is_empty())
         .collect();
     let keys: Vec<&str> = options(serve).map(key).collect();
-    let mut notes = unknown_variables(&environment, &keys);
+    refuse_unknown_variables(&environment, &keys)?;
+    let mut notes = Vec::new();
     let unset: Vec<&str> =
         Vec::from_iter(given.get_many::<String>("unset").into_iter().flatten().map(String::as_str));
     if let Some(name) = unset.iter().find(|it| !keys.contains(it)) {
@@ -183,23 +184,34 @@ pub fn complete(
     Ok((line, notes))
 }
 
-/// Only warnings: a service's environment may have had such a variable before it meant anything.
-fn unknown_variables(environment: &Environment, keys: &[&str]) -> Vec<String> {
-    let is_known = |name: &str| {
-        [CONFIG_VARIABLE, FLAGS_VARIABLE].contains(&name)
-            || keys.iter().any(|it| variable(it) == name)
-    };
-    let unknown = environment.keys().filter(|it| !is_known(it));
-    unknown
-        .filter_map(|name| {
-            let similar = closest(&name.strip_prefix(PREFIX)?.replace('_', "-"), keys);
-            let fix = similar.map(|it| format!("\n  fix: did you mean {}?", variable(&it)));
-            Some(format!(
-                "warning: {name} is not an option, and is ignored{}",
-                fix.unwrap_or_default()
-            ))
-        })
-        .collect()
+/// A misspelt variable would leave its option at the default, which may turn TLS off.
+fn refuse_unknown_variables(environment: &Environment, keys: &[&str]) -> Result<(), clap::Error> {
+    for name in environment.keys() {
+        let Some(suffix) = name.strip_prefix(PREFIX) else {
+            continue;
+        };
+        let is_known = [CONFIG_VARIABLE, FLAGS_VARIABLE].contains(&name.as_str())
+            || keys.iter().any(|it| variable(it) == *name);
+        if is_known || is_service_link(name, environment) {
+            continue;
+        }
+        let fix = match closest(&suffix.replace('_', "-"), keys) {
+            Some(similar) => format!("did you mean {}?", variable(&similar)),
+            None => "unset it, or see 'ringwood serve --help'".into(),
+        };
+        return Err(error(name, "unknown option", fix));
+    }
+    Ok(())
+}
+
+/// Whether Kubernetes has set the variable for a Service, such as `ringwood-serve`. Each Service gets
+/// `NAME_SERVICE_HOST`, and variables that start with `NAME_SERVICE_PORT` or `NAME_PORT`.
+fn is_service_link(name: &str, environment: &Environment) -> bool {
+    let services = environment.keys().filter_map(|it| it.strip_suffix("_SERVICE_HOST"));
+    let mut suffixes = services.filter_map(|service| name.strip_prefix(service));
+    suffixes.any(|it| {
+        it == "_SERVICE_HOST" || it.starts_with("_SERVICE_PORT") || it.starts_with("_PORT")
+    })
 }
 
 fn from_environment<'a>(serve: &'a Command, environment: &Environment) -> Vec<Setting<'a>> {

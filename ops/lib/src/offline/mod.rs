@@ -341,6 +341,8 @@ impl Directory {
                 CATALOG_FILES[0],
                 CATALOG_FILES[1],
                 EXCLUDED_FILE,
+                ringwood_net::node::PLAINTEXT_OPT_IN_FILE,
+                ringwood_net::node::TLS_REQUIRED_FILE,
                 PERSIST_FILE,
                 PACKS_DIRECTORY,
                 SHARED_DIRECTORY,

@@ -84,13 +84,21 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
             kafka,
             "--kafka 127.0.0.1:1 --kafka-auto-create --kafka-partitions 2",
         ),
-        ("", "", "kafka-auto-create = false\nretain-for = []", ""),
-        ("--retain-for a=1d", "", "retain-for = ['b=2d']", "--retain-for a=1d"),
+        ("", "", "kafka-auto-create = false\nvoters = []", ""),
+        ("--voters a=h:1", "", "voters = ['b=h:2']", "--voters a=h:1"),
         (
             "",
             "",
-            "retain-for = { a = '1d', b = '2d' }\ncpus = [0, 2]",
-            "--retain-for a=1d,b=2d --cpus 0,2",
+            "voters = { a = 'h:1', b = 'h:2' }\ncpus = [0, 2]",
+            "--voters a=h:1,b=h:2 --cpus 0,2",
+        ),
+        // Kubernetes sets these for the Services `ringwood-serve` and `ringwood-serve-kafka`.
+        (
+            "",
+            "RINGWOOD_SERVE_SERVICE_HOST=h RINGWOOD_SERVE_SERVICE_PORT_HTTP=1 RINGWOOD_SERVE_PORT=tcp://h:1 \
+             RINGWOOD_SERVE_KAFKA_SERVICE_HOST=h RINGWOOD_SERVE_KAFKA_PORT_9092_TCP_ADDR=h",
+            "",
+            "",
         ),
         // The variables of clients and of the container's entry point.
         ("", "RINGWOOD_TLS_CERT=c RINGWOOD_NODE=n RINGWOOD_VOTERS=n=h:1 RINGWOOD_LISTEN=x", "", ""),
@@ -116,6 +124,16 @@ fn a_mistake_names_its_place_and_a_fix() {
         ("", "tls-cert = ''", "r.toml:1: invalid value '' for 'tls-cert'"),
         ("", "[kafka]\npartitions = 3", "r.toml:1: the file cannot have sections"),
         ("", "no-balance = true\nno_balance = true", "r.toml:2: 'no-balance' is already set"),
+        (
+            "RINGWOOD_SERVE_TLS_CRT=c",
+            "",
+            "RINGWOOD_SERVE_TLS_CRT: unknown option\n  fix: did you mean RINGWOOD_SERVE_TLS_CERT?",
+        ),
+        (
+            "RINGWOOD_SERVE_SERVICE_HOST=h RINGWOOD_SERVE_KAFKA_PORT=1",
+            "",
+            "RINGWOOD_SERVE_KAFKA_PORT: unknown option",
+        ),
         ("RINGWOOD_SERVE_POLL=maybe", "", "RINGWOOD_SERVE_POLL: invalid value 'maybe'"),
     ] {
         let error = parsed("d", variables, file).unwrap_err();

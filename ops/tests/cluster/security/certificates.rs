@@ -113,9 +113,8 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
         );
     }
 
-    // `RINGWOOD_TLS_CERT` applies only to clients, so this node serves plaintext.
     fleet.tls = Some("admin".into());
-    serve(&mut fleet, "n1", "");
+    super::turn_tls_off(&mut fleet, "n1");
     fleet.fails(8, "status", "does not use TLS");
 }
 

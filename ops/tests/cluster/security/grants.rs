@@ -59,11 +59,30 @@ fn the_cleaned_part_of_a_log_has_the_grants_of_that_log() {
 }
 
 #[test]
+fn a_grant_covers_only_its_name_unless_that_ends_in_a_star() {
+    let fleet = secure_fleet(1, "--logs orders-0,orders-cards-0,audit,audit2", "");
+    fleet.run("cert issue --user bob");
+    let readable = || {
+        let logs = ["orders-0", "orders-cards-0", "audit", "audit2"];
+        logs.map(|log| fleet.succeeds(&format!("--tls-cert certs/bob.crt read {log}")))
+    };
+    fleet.run("user grant bob read --topics orders --logs audit");
+    assert_eq!(readable(), [true, false, true, false]);
+    fleet.run("user revoke bob read --topics orders --logs audit --exact --yes");
+    // Earlier releases stored this grant for a name without a star.
+    fleet.run("user grant bob read --topics orders* --logs audit*");
+    fleet.fails(5, "user revoke bob read --topics orders --yes", "a prefix ends in '*'");
+    assert_eq!(readable(), [true; 4]);
+    fleet.run("user revoke bob read --topics orders* --yes");
+    assert_eq!(readable(), [false, false, true, true]);
+}
+
+#[test]
 fn topic_commands_need_the_grants_of_the_partitions() {
     let fleet = secure_fleet(1, "--logs other", "");
     for right in ["read", "append", "admin"] {
         fleet.run(&format!("cert issue --user may-{right}"));
-        fleet.run(&format!("user grant may-{right} {right} --logs app-"));
+        fleet.run(&format!("user grant may-{right} {right} --logs app-*"));
     }
     let as_user = |right: &str, args: &str| format!("--tls-cert certs/may-{right}.crt {args}");
     fleet.run(&as_user("admin", "topic create app -p 2"));
@@ -94,11 +113,11 @@ fn each_role_may_do_only_what_its_grants_allow() {
     for (user, right) in roles.iter().zip(["", "read", "append", "admin"]) {
         fleet.run(&format!("cert issue --user {user}"));
         if !right.is_empty() {
-            fleet.run(&format!("user grant {user} {right}, --logs app* --leases app"));
+            fleet.run(&format!("user grant {user} {right}, --logs app* --leases app*"));
         }
     }
     fleet.run("log create __kafka_groups");
-    fleet.run("user grant owner admin --logs _ --leases k");
+    fleet.run("user grant owner admin --logs _* --leases k*");
     fleet.run("lease acquire other --holder admin --ttl 1h");
     let known = "reader appender owner";
     for (args, allowed) in [
@@ -181,7 +200,7 @@ fn each_role_may_do_only_what_its_grants_allow() {
     let mut tail = fleet.command("--tls-cert certs/reader.crt tail app-0 --from 1");
     let (mut tail, mut records) = Served::spawn(&mut tail);
     next_line(&mut records);
-    fleet.run("user revoke reader read --logs app --leases app");
+    fleet.run("user revoke reader read --logs app* --leases app*");
     assert_eq!(tail.await_exit(), Some(8));
 
     // It also stops a connected writer, even on a log that the writer has not used yet.
@@ -221,7 +240,7 @@ fn commands_that_wait_end_when_they_are_denied() {
     fleet.run("cert issue --user alice");
     fleet.run("append a --count 1");
     for (lease, cause) in [("job1", "not authorised"), ("job2", "does not use TLS")] {
-        fleet.run("user grant alice read,append --logs a --leases job");
+        fleet.run("user grant alice read,append --logs a --leases job*");
         fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
         let spawn = |args: &str| {
             let mut command = fleet.command(&format!("--tls-cert certs/alice.crt {args}"));
@@ -248,7 +267,11 @@ fn commands_that_wait_end_when_they_are_denied() {
         }
         match lease {
             "job1" => drop(fleet.run("user delete alice --yes")),
-            _ => serve(&mut fleet, "n1", ""),
+            _ => {
+                // A start in the mode `allow` would do the same, but would let the commands reconnect.
+                std::fs::remove_file(fleet.dir("n1/tls-required")).unwrap();
+                serve(&mut fleet, "n1", "");
+            }
         }
         writeln!(waiting[0].0.stdin.take().unwrap(), "denied").unwrap();
         for process in &mut waiting {

@@ -1,6 +1,5 @@
 //! Security between nodes: authentication, joining, the move from plaintext, and stalled handshakes.
 
-use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 
@@ -9,11 +8,9 @@ use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
 use ringwood_net::config::Identity;
 use ringwood_testing::wire::hello;
-use ringwood_testing::{
-    Fleet, current, eventually, skip, skip_journal_fill, start, unused_address,
-};
+use ringwood_testing::{Fleet, eventually, unused_address};
 
-use super::{Raw, await_log, issue_node, log_of, secure_fleet, serve};
+use super::{Raw, await_log, issue_node, secure_fleet, serve};
 
 #[test]
 fn peers_must_hold_their_own_certificate_and_joining_needs_one() {
@@ -77,7 +74,14 @@ fn a_plaintext_cluster_moves_to_tls_under_load() {
         }
     };
     let plaintext = fleet.load(&["plain"]);
+    for args in ["grant bob read --logs plain", "password bob --generate"] {
+        for flag in ["", "--dry-run"] {
+            fleet.fails(5, &format!("user {args} {flag}"), "would protect nothing");
+        }
+    }
     roll(&mut fleet, "allow");
+    fleet.run("user grant bob read --logs plain");
+    fleet.run("user password bob --generate");
     fleet.tls = Some("admin".into());
     let secure = fleet.load(&["secure"]);
     roll(&mut fleet, "prefer");
@@ -87,31 +91,6 @@ fn a_plaintext_cluster_moves_to_tls_under_load() {
     fleet.run("log create later");
     fleet.tls = None;
     fleet.fails(8, "read plain", "requires TLS");
-}
-
-#[test]
-fn plaintext_beyond_loopback_gets_a_warning() {
-    // The nodes listen on all addresses only inside a network namespace of their own.
-    if !ringwood_testing::command("unshare", "-rn true").status().is_ok_and(|it| it.success()) {
-        return skip("needs unshare and user namespaces");
-    }
-    let fleet = Fleet::init(1, "--logs a");
-    fleet.run("cert init");
-    issue_node(&fleet, "n1");
-    skip_journal_fill(&fleet.dir("n1"));
-    for (args, warns) in [
-        ("", true),
-        ("--tls-cert certs/n1.crt --tls-mode prefer", true),
-        ("--tls-cert certs/n1.crt", false),
-    ] {
-        let mut command = ringwood_testing::command("unshare", "-rn");
-        command
-            .arg(current())
-            .args(format!("serve n1 --listen 0.0.0.0:0 {args}").split_whitespace());
-        command.current_dir(fleet.dir("")).stderr(fs::File::create(fleet.dir("n1.log")).unwrap());
-        start(&mut command).end();
-        assert_eq!(log_of(&fleet, "n1").contains("accepts plaintext, so anyone"), warns, "{args}");
-    }
 }
 
 #[test]

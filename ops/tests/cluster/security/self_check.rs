@@ -379,6 +379,7 @@ fn kafkas_port_as_an_endpoint_is_named() {
     fleet.fails(3, &status, "the port for Kafka clients");
     fleet.tls = None;
     fleet.fails(3, &status, "the port for Kafka clients");
+    serve(&mut fleet, "n1", "--tls-cert certs/n1.crt --tls-mode allow");
     serve(&mut fleet, "n1", &format!("--kafka {kafka}"));
     fleet.fails(3, &status, "the port for Kafka clients");
     // Beside a right endpoint, it does no harm.
