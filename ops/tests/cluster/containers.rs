@@ -98,7 +98,7 @@ fn a_container_listens_on_its_voter_address_and_keeps_the_tls_marker_of_0_1_7() 
 
 #[test]
 fn a_container_behind_a_published_port_listens_on_all_its_addresses() {
-    if !command("unshare", "-rn ip link").status().is_ok_and(|it| it.success()) {
+    if !command("unshare", "-rn ip link").output().is_ok_and(|it| it.status.success()) {
         return skip("needs unshare and user namespaces");
     }
     let fleet = Fleet::init(0, "");

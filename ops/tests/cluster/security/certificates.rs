@@ -101,8 +101,9 @@ fn each_wrong_certificate_gets_an_error_that_names_the_cause() {
     ] {
         fleet.fails(5, &format!("serve n1 --tls-cert {args}"), cause);
     }
-    fs::remove_file(fleet.dir("certs/gossip.key")).unwrap();
+    fs::rename(fleet.dir("certs/gossip.key"), fleet.dir("moved.key")).unwrap();
     fleet.fails(5, "serve n1 --tls-cert certs/n1.crt", "needs a gossip key");
+    fs::rename(fleet.dir("moved.key"), fleet.dir("certs/gossip.key")).unwrap();
     fleet.fails(5, "cert init", "exists already");
     fleet.fails(5, "cert issue --user admin", "add --force");
     fleet.fails(5, "cert issue --user ca --force", "use another name");

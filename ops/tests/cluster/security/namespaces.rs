@@ -128,7 +128,7 @@ fn clients_inside_and_behind_address_translation_get_addresses_that_they_reach()
     eventually("the cluster is healthy", || feed(&mut admin("status"), b"").status.success());
     succeed(&mut admin("user password bob"), "correct-horse");
     for args in [
-        "user grant bob read,append --topics t --groups g",
+        "user grant bob read,append --topics t --groups g*",
         "leader transfer t-0 n1 --yes --wait",
         "leader transfer t-1 n2 --yes --wait",
     ] {
