@@ -124,9 +124,12 @@ impl Cluster {
             options,
             shard_count,
         };
+        // If all directories are new, no node has records to protect, and the caller may stop one at once.
+        let has_old_node = (0..cluster.options.node_count).any(|it| cluster.is_initialised(it));
         for number in 0..cluster.options.node_count {
             cluster.init_node(number)?;
-            let builder = configure(number, cluster.builder(number));
+            let mut builder = configure(number, cluster.builder(number));
+            builder.awaits_founders = has_old_node;
             cluster.builders.push(builder);
         }
         // Start in parallel, because a new node spends time zero-filling its journal.
@@ -210,9 +213,13 @@ impl Cluster {
         result
     }
 
-    fn init_node(&self, number: usize) -> Result<(), ConfigError> {
+    fn is_initialised(&self, number: usize) -> bool {
         let dir = self.node_dir(number);
-        if dir.join(IDENTITY_FILE).exists() || dir.join(IDENTITY_COPY_FILE).exists() {
+        dir.join(IDENTITY_FILE).exists() || dir.join(IDENTITY_COPY_FILE).exists()
+    }
+
+    fn init_node(&self, number: usize) -> Result<(), ConfigError> {
+        if self.is_initialised(number) {
             return Ok(());
         }
         let layout = Layout {
@@ -221,7 +228,7 @@ impl Cluster {
             voters: self.voters.clone(),
             logs: self.options.logs.clone(),
         };
-        config::init_sharded(&dir, &layout, self.shard_count)
+        config::init_sharded(&self.node_dir(number), &layout, self.shard_count)
     }
 
     fn node_dir(&self, number: usize) -> PathBuf {

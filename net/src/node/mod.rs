@@ -89,6 +89,7 @@ pub struct NodeBuilder {
     tls: Option<Tls>,
     tls_mode: TlsMode,
     allows_plaintext: bool,
+    awaits_founders: bool,
 }
 
 /// A running node. Dropping it stops it and waits. Tasks can share it in an `Arc`.
@@ -165,6 +166,7 @@ impl Node {
             tls: None,
             tls_mode: TlsMode::default(),
             allows_plaintext: false,
+            awaits_founders: true,
         }
     }
 

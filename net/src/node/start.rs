@@ -34,7 +34,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeBuilder {
     fn shard_setup(&self) -> shard::Setup {
-        self.timing.setup(self.balances_leaders)
+        self.timing.setup(self.balances_leaders, self.awaits_founders)
     }
 
     /// Recovers the journal, starts listening and connects to the peers. It blocks meanwhile, and raises the

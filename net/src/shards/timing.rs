@@ -65,10 +65,11 @@ impl Timing {
         root.replace_small(LEASE_FILE, format!("{}\n", self.read_lease.as_nanos()).as_bytes())
     }
 
-    pub(crate) fn setup(&self, balances_leaders: bool) -> Setup {
+    pub(crate) fn setup(&self, balances_leaders: bool, awaits_founders: bool) -> Setup {
         let nanos = |span: Duration| Nanos(span.as_nanos() as u64);
         Setup {
             balances_leaders,
+            awaits_founders,
             election_timeouts: (nanos(self.election_min), nanos(self.election_max)),
             read_lease: nanos(self.read_lease),
             ..Setup::default()

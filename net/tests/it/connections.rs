@@ -287,12 +287,18 @@ fn a_node_refused_by_a_peer_raises_an_alarm() {
     skip_journal_fill(&dir);
     let node = Node::builder(&dir).listen(([127, 0, 0, 1], 0).into()).start().unwrap();
     let mut wire = Wire::greet(&node.address().to_string());
-    let alarm = String::from_utf8(wait_for("an alarm", || wire.status().alarms.pop())).unwrap();
+    // A new node also says that it waits for its peer.
+    let is_waiting = |alarm: &String| alarm.starts_with("waiting for node-2");
+    let alarm = wait_for("an alarm", || {
+        let alarms = wire.status().alarms.into_iter();
+        alarms.map(|it| String::from_utf8(it).unwrap()).find(|it| !is_waiting(it))
+    });
     let expected = "node-2 refuses this node: wrong_cluster: frame is from cluster";
     assert!(alarm.starts_with(expected), "{alarm}");
     // All three lanes are refused repeatedly, but only one notice may be logged.
     std::thread::sleep(Duration::from_millis(500));
-    let notices = node.take_notices();
+    let mut notices = node.take_notices();
+    notices.retain(|it| !is_waiting(it));
     assert_eq!(notices, [alarm]);
 }
 

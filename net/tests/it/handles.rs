@@ -122,6 +122,25 @@ async fn a_supervisor_learns_of_its_nodes_removal() {
 }
 
 #[tokio::test]
+async fn a_local_cluster_of_new_nodes_needs_only_a_majority() {
+    let (home, nowhere) = (tempdir(), [(); 3].map(|()| unused_address()));
+    let options = ClusterOptions { logs: vec!["a".into()], ..ClusterOptions::default() };
+    // The third node meets no peer, as if the program had stopped it at once.
+    let cluster =
+        ringwood_net::Cluster::start_with(home.path(), options, 1, |position, builder| {
+            skip_journal_fill(&home.path().join(format!("node-{}", position + 1)));
+            match position {
+                2 => builder.dial(ringwood_testing::layout(3, &nowhere, &["a"]).voters),
+                _ => builder,
+            }
+        });
+    let mut cluster = cluster.unwrap();
+    cluster.stop_node(2).unwrap();
+    let client = cluster.connect().await.unwrap();
+    assert_eq!(client.append("a", "x").await.offset(), Some(0));
+}
+
+#[tokio::test]
 async fn a_node_is_supervised_and_a_majority_with_lost_disks_founds_no_cluster() {
     let (home, addresses) = (tempdir(), [(); 3].map(|()| unused_address()));
     let start = |number: &str, disk: &str| {

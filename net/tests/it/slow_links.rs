@@ -77,6 +77,15 @@ async fn catch_up_over(link: &Arc<Link>) {
         init(&home(number), &layout(number, &voters, &["log-0"])).unwrap();
         skip_journal_fill(&home(number));
     }
+    // The founders first meet, without the link.
+    let direct = layout(1, &addresses, &["log-0"]).voters;
+    let founders =
+        [1, 2, 3].map(|it| Node::builder(home(it)).voters(direct.clone()).start().unwrap());
+    for node in &founders {
+        node.watch_topology().wait_for(|it| it.has_catalog()).await.unwrap();
+    }
+    drop(founders);
+
     let start = |number| Node::builder(home(number)).start().unwrap();
     let others = [start(1), start(2)];
     let endpoints = addresses[..2].iter().map(ToString::to_string);
