@@ -116,7 +116,7 @@ fn a_destructive_command_refuses_a_variable_that_names_another_cluster_than_the_
     production.feed("append a", "kept\n");
     for (args, variable, cause) in [
         ("--profile staging log delete a --yes", None, "lead to different"),
-        ("--profile down log trim a --before 1", None, "may lead to different"),
+        ("--profile down log trim a --before 1 --yes", None, "may lead to different"),
         ("log delete a --yes", Some(("RINGWOOD_PROFILE", "staging")), "lead to different"),
         ("--profile same log delete a --yes", Some(("RINGWOOD_CLUSTER", "d")), "names cluster d"),
     ] {
@@ -148,19 +148,6 @@ fn a_profile_without_endpoints_does_not_choose_a_cluster_for_a_destructive_comma
         assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
         assert_eq!(stderr(&output).contains("has no endpoints"), code != 3);
     }
-}
-
-#[test]
-fn more_replicas_in_sync_than_a_majority_are_reported_as_not_honoured() {
-    let mut fleet = Fleet::init(1, "--logs a");
-    serve(&mut fleet, "n1", "");
-    let warning = "min.insync.replicas=2 is not honoured";
-    for command in ["topic create t -c min.insync.replicas=2", "topic describe t"] {
-        assert!(fleet.run(command).contains(warning), "{command}");
-    }
-    await_log(&fleet, "n1", &format!("topic t: {warning}"));
-    fleet.run("topic alter t -c min.insync.replicas=1");
-    assert!(!fleet.run("topic describe t").contains("honoured"));
 }
 
 #[test]

@@ -250,7 +250,7 @@ async fn set_password(
         require_tls(&client).await?;
     }
     let accepted = client.apply(&change).await.map_err(catalog_failure)?;
-    super::warn_of_unconfirmed(&accepted.unconfirmed, true);
+    let confirmed = super::unconfirmed::check(&client, &change, &accepted.unconfirmed).await;
     if global.output == Output::Table {
         output::message(format!(
             "{} the password of {user}",
@@ -263,7 +263,8 @@ async fn set_password(
         global,
         &json!({ "schema": "ringwood.password/v1", "user": user, "generated": generated }),
         &text,
-    )
+    )?;
+    confirmed.map(|()| Exit::Ok)
 }
 
 fn read_password() -> Result<String, Failure> {

@@ -51,10 +51,10 @@ fn the_cleaned_part_of_a_log_has_the_grants_of_that_log() {
     eventually("it is cleaned", || fleet.run(&as_user("read", "read app")) == "a\nb\n");
     fleet.fails(8, &as_user("append", "read app"), "not authorised");
     for right in ["read", "append"] {
-        fleet.fails(8, &as_user(right, "log trim app --before 2"), "not authorised");
+        fleet.fails(8, &as_user(right, "log trim app --before 2 --yes"), "not authorised");
     }
     assert_eq!(fleet.run("read app"), "a\nb\n");
-    fleet.run(&as_user("admin", "log trim app --before 2"));
+    fleet.run(&as_user("admin", "log trim app --before 2 --yes"));
     assert_eq!(fleet.run("read app"), "b\n");
 }
 
@@ -93,16 +93,16 @@ fn topic_commands_need_the_grants_of_the_partitions() {
     for (right, args) in [
         ("admin", "topic create elsewhere"),
         ("append", "topic consume app"),
-        ("append", "topic alter app -c retention.ms=1"),
+        ("append", "topic alter app -c retention.ms=1 --yes"),
         ("read", "topic produce app --dry-run"),
         ("read", "log trim app-0 --before 0 --dry-run"),
         ("admin", "scrub --dry-run"),
         ("read", "topic delete app --yes"),
-        ("admin", "consumer seek g --topic app --to end"),
+        ("admin", "consumer seek g --topic app --to end --yes"),
     ] {
         fleet.fails(8, &as_user(right, args), "not authorised");
     }
-    fleet.run("consumer seek g --topic app --to end");
+    fleet.run("consumer seek g --topic app --to end --yes");
     assert_eq!(fleet.json("consumer describe g")["lag"], "0");
 }
 
@@ -129,9 +129,9 @@ fn each_role_may_do_only_what_its_grants_allow() {
         ("append app-0 --count 3", "appender owner"),
         ("log fence app-0", "appender owner"),
         ("read app-0", "reader owner"),
-        ("log trim app-0 --before 1", "owner"),
+        ("log trim app-0 --before 1 --yes", "owner"),
         ("log create app-1", "owner"),
-        ("log alter app-1 --retain-for 1d", "owner"),
+        ("log alter app-1 --retain-for 1d --yes", "owner"),
         ("log delete app-1 --yes", "owner"),
         ("lease acquire app --holder h --ttl 1h", "appender owner"),
         ("elect app-leader -- true", "appender owner"),

@@ -246,7 +246,7 @@ fn the_audit_trail_says_who_did_what_from_where_and_counts_what_it_drops() {
     get(web, "/api/records?log=app-0");
     get(&mut Raw::connect(&http), "/metrics");
     fleet.run("append app-0 --count 2");
-    fleet.run("log trim app-0 --before 1");
+    fleet.run("log trim app-0 --before 1 --yes");
     let partitions = vec![new!(DeleteRecordsPartition, offset: 2)];
     let topics = vec![new!(DeleteRecordsTopic, name: text("app"), partitions: partitions)];
     admin.call(2, &new!(DeleteRecordsRequest, topics: topics));
