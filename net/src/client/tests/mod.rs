@@ -92,7 +92,7 @@ async fn requests_to_a_silent_node_time_out() {
     assert_eq!(error, FetchError::TimedOut);
     assert!(error.is_retryable());
     assert!(begin.elapsed() >= ms(400));
-    let unconfirmed = client.append_batch("log-0", crate::Batch::new(["c"])).await.unwrap_err();
+    let unconfirmed = client.append_batch("log-0", Batch::new(["c"])).await.unwrap_err();
     assert!(unconfirmed.may_be_stored());
     // After an abandoned append, the next one uses a new epoch.
     cluster.behave(0, Behaviour::Leads);
