@@ -130,8 +130,8 @@ fn a_delegates_password_never_leads_to_a_grant() {
     }
     change(catalog, &grant).unwrap();
     for name in ["oauth:bob", "*", "ANONYMOUS"] {
-        change(catalog, &set_all(name)).unwrap();
-        assert!(catalog.policy.verifier(name, "a").is_some());
+        assert!(change(catalog, &set_all(name)).is_err());
+        assert!(catalog.policy.verifier(name, "a").is_none());
         assert!(access(catalog, [password(name, "a", false)]).is_err());
     }
 }
