@@ -22,7 +22,14 @@ fn bytes(report: &Value) -> u64 {
 
 #[test]
 fn a_restored_cluster_has_the_records_settings_tokens_and_users() {
-    let mut old = Fleet::start(3, "--logs plain,trimmed,emptied,empty");
+    let mut old = Fleet::init(3, "--logs plain,trimmed,emptied,empty");
+    old.run("cert init");
+    for name in ["n1", "n2", "n3"] {
+        // A user needs nodes with certificates. The commands still use plaintext.
+        crate::security::issue_node(&old, name);
+        old.serve(name, &format!("--tls-cert certs/{name}.crt --tls-mode allow"));
+    }
+    old.await_health();
     old.run("log create compacted --compact --max-compaction-lag 1ms --yes");
     old.run("log create single --replicas 1 --retain-for 7d --yes");
     old.run("user grant ann read --log plain --yes");

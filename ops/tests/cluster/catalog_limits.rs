@@ -29,8 +29,10 @@ fn a_log_with_the_longest_name_works_with_every_command() {
     fleet.feed(&format!("append {name}"), "one\ntwo\n");
     fleet.run(&format!("log trim {name} --before 1 --yes"));
     fleet.run(&format!("log alter {name} --retain-for 7d --yes"));
-    fleet.run(&format!("user grant alice read --logs {name}"));
-    for args in ["status -o json", "log list", "user list", &format!("log describe {name}")] {
+    let secure = secure_fleet(1, "--logs a", "");
+    secure.run(&format!("user grant alice read --logs {name}"));
+    assert!(secure.run("user list").contains(&name));
+    for args in ["status -o json", "log list", &format!("log describe {name}")] {
         assert!(fleet.run(args).contains(&name), "{args}");
     }
     fleet.join("n2", "");
@@ -40,7 +42,7 @@ fn a_log_with_the_longest_name_works_with_every_command() {
     fleet.run("verify n2");
     assert!(fleet.run("inspect n2").contains(&name));
 
-    fleet.serve("n2", &format!("--retain-for {name}=1d"));
+    fleet.serve("n2", "");
     assert_eq!(fleet.run(&format!("read {name} --from 1")), "two\n");
     for old in ["0.1.0", "0.1.1"].into_iter().filter_map(release) {
         let run = |args: &str, stdin| {

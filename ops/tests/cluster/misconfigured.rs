@@ -20,6 +20,11 @@ fn await_reason(nodes: &Nodes, reason: &str) {
     });
 }
 
+/// Lets all founders meet, and stops them. A majority then suffices.
+fn found(nodes: &Nodes) {
+    nodes.serve_all(current(), "").into_iter().for_each(Served::end);
+}
+
 /// A port forwarder whose destination can change.
 struct Forwarder {
     address: String,
@@ -49,6 +54,7 @@ impl Forwarder {
 fn swapped_addresses_are_refused_and_named_and_heal_without_a_restart() {
     let home = tempdir();
     let nodes = Nodes::init(current(), home.path(), 3, "--logs a");
+    found(&nodes);
     let [to_n2, to_n3] = [2, 1].map(|wrong| Forwarder::to(&nodes.addresses[wrong]));
     let stale = format!("--dial n2={},n3={}", to_n2.address, to_n3.address);
     let _served = [
@@ -95,12 +101,13 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
                 stderr(&refused)
             );
         }
-        nodes.run(current(), "append a", "kept\n");
+        await_reason(&nodes, "waiting for n3");
         wrong.end();
     }
     let _right = third("--logs a,b");
     nodes.await_health(current());
-    assert_eq!(nodes.run(current(), "read a", ""), "kept\nkept\n");
+    nodes.run(current(), "append a", "kept\n");
+    assert_eq!(nodes.run(current(), "read a", ""), "kept\n");
     assert_eq!(nodes.run(current(), "read b", ""), "");
 }
 
@@ -108,6 +115,7 @@ fn a_node_with_other_logs_or_shards_is_refused_until_it_is_initialised_again() {
 fn status_names_a_node_that_peers_cannot_reach_or_that_does_not_advance() {
     let home = tempdir();
     let mut nodes = Nodes::init(current(), home.path(), 3, "--logs a");
+    found(&nodes);
     let advertised = Forwarder::to(&nodes.addresses[0]);
     // Without --dial, gossip would find a way round the forwarder.
     let args = format!("--voters n3={0} --dial n3={0}", advertised.address);
@@ -203,7 +211,8 @@ fn init_takes_a_mount_point_and_a_typo_in_node_toml_is_kept_and_located() {
     // A typo that keeps the length looks like disk corruption: the node starts from the copy.
     let edited = valid.replace("address =", "adderss =");
     fs::write(&path, &edited).unwrap();
-    let _served = nodes.serve_all(current(), "--retain-for b=168h");
+    let _served = nodes.serve_all(current(), "");
+    nodes.run(current(), "log alter b --retain-for 168h --yes", "");
     assert_eq!(fs::read_to_string(path.with_extension("toml.rejected")).unwrap(), edited);
     let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
     assert_eq!(

@@ -12,9 +12,18 @@ fn assert_says(fleet: &Fleet, args: &str, words: &str) {
     assert!(text.contains(words), "{args}: {text}");
 }
 
+/// A password needs a node with a certificate. The commands still use plaintext.
+fn serve_with_optional_tls(fleet: &mut Fleet, args: &str) {
+    fleet.run("cert init");
+    crate::security::issue_node(fleet, "n1");
+    fleet.serve("n1", &format!("--tls-cert certs/n1.crt --tls-mode allow {args}"));
+    fleet.await_health();
+}
+
 #[test]
 fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
-    let fleet = Fleet::start(1, "--logs a");
+    let mut fleet = Fleet::init(1, "--logs a");
+    serve_with_optional_tls(&mut fleet, "");
     fleet.run("append a --count 100 --size 1000");
     let alter = "log alter a --dry-run --retain";
     assert_says(&fleet, &format!("{alter}-size 10B"), "delete about 99 of the 100 records now");
@@ -61,7 +70,6 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     assert!(!fleet.dir("new").exists() && !fleet.run("lease list").contains("you"));
     assert_eq!(fleet.members("name"), ["n1"]);
     assert_eq!(fs::read_dir(archive).unwrap().count(), 0);
-    fleet.run("cert init");
     #[rustfmt::skip]
     let refused = [
         (5, "lease acquire l --holder you", "held by me"),
@@ -199,8 +207,7 @@ fn a_node_starts_with_its_old_cpus_and_memory_after_the_shard_count_was_raised()
 #[test]
 fn a_chosen_profile_applies_and_a_bug_report_has_no_records_or_secrets() {
     let (mut fleet, http) = (Fleet::init(1, "--logs a"), unused_address());
-    fleet.serve("n1", &format!("--http {http}"));
-    fleet.await_health();
+    serve_with_optional_tls(&mut fleet, &format!("--http {http}"));
     fleet.feed("append a", "a-private-record\n");
     fleet.feed("user password bob", "a-private-password");
     let command = |args: &str| {

@@ -22,10 +22,9 @@ fn log_field(fleet: &Fleet, position: usize, field: &str) -> Option<u64> {
 #[test]
 fn retention_by_age_expires_quiet_logs() {
     let names = ["n1", "n2", "n3"];
-    let mut fleet = Fleet::init(3, "--logs large,small,young");
-    let args = "--retain-for large=2s,small=2s,young=1h";
-    names.iter().for_each(|name| fleet.serve(name, args));
-    fleet.await_health();
+    let mut fleet = Fleet::start(3, "--logs large,small,young");
+    fleet.change("log alter large small --retain-for 2s");
+    fleet.change("log alter young --retain-for 1h");
     fleet.kill("n3");
     fleet.feed("append young", "kept\n");
     fleet.feed("append small", "expires\n");

@@ -1,11 +1,14 @@
 //! The client of one version against the nodes of another.
 
+use std::process::Output;
+
 use ringwood_testing::{
     Fleet, Nodes, Served, current, exits, feed, json, next_line, stderr, tempdir,
 };
 use serde_json::Value;
 
 use super::{assert_log, lines, release, released, trim};
+use crate::security::{issue_node, secure_fleet};
 
 /// Arguments, the exit code, and a part of the output.
 type Verb = (&'static str, i32, &'static str);
@@ -27,7 +30,7 @@ const VERBS_OF_0_1_1: &[Verb] = &[
     ("lease renew job --holder a", 0, r#""token":"1""#),
     ("lease list", 0, r#""holder":"a""#),
     ("lease release job --token 1", 0, r#""token":"1""#),
-    ("user grant alice read --logs a", 0, r#""state":"done""#),
+    ("user grant alice read --logs a*", 0, r#""state":"done""#),
     ("user list", 0, "alice"),
     ("user delete alice --yes", 0, r#""state":"done""#),
     ("cluster set --replace-dead-after 1h", 0, r#""state":"done""#),
@@ -82,18 +85,15 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
     for refused in ["append unknown", "read a --from 0", &trim(client, "b", 501)] {
         exits(&mut nodes.client(client, refused), "record\n", 5, "");
     }
-    let run = |(args, code, text): &Verb| {
+    let run = |verb @ (args, ..): &Verb| {
         nodes.await_health(client);
         let output = feed(&mut nodes.client(client, &format!("--timeout 60s -o json {args}")), b"");
-        let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
-        assert!(
-            output.status.code() == Some(*code)
-                && format!("{document}{}", stderr(&output)).contains(text),
-            "{client} {args}: {output:?}"
-        );
-        document
+        document_of(verb, client, &output)
     };
-    let documents = verbs.iter().map(run).collect();
+    let (of_users, others): (Vec<_>, Vec<_>) =
+        verbs.iter().partition(|it| it.0.starts_with("user "));
+    let mut documents = Vec::from_iter(others.into_iter().map(run));
+    documents.extend(manage_users(client, server, &of_users));
 
     nodes.await_health(client);
     let status = |binary| json(&feed(&mut nodes.client(binary, "status -o json"), b""));
@@ -104,6 +104,36 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
     nodes.run(client, "append b", &lines(500..600, 5_000));
     assert_log(&nodes, client, "b", 100, &lines(100..600, 5_000));
     documents
+}
+
+/// Runs verbs that need a node with TLS.
+fn manage_users(client: &str, server: &str, verbs: &[&Verb]) -> Vec<Value> {
+    if verbs.is_empty() {
+        return Vec::new();
+    }
+    let mut fleet = Fleet::init_with(server, 1, "--logs a");
+    fleet.run("cert init");
+    issue_node(&fleet, "n1");
+    fleet.serve("n1", "--tls-cert certs/n1.crt");
+    fleet.tls = Some("admin".into());
+    fleet.await_health();
+    fleet.binary = client.into();
+    let run = |verb: &&Verb| {
+        let output = fleet.output(&format!("--timeout 60s -o json {}", verb.0));
+        document_of(verb, client, &output)
+    };
+    verbs.iter().map(run).collect()
+}
+
+/// Checks a verb's exit code and text.
+fn document_of((args, code, text): &Verb, client: &str, output: &Output) -> Value {
+    let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+    assert!(
+        output.status.code() == Some(*code)
+            && format!("{document}{}", stderr(output)).contains(text),
+        "{client} {args}: {output:?}"
+    );
+    document
 }
 
 /// Every field of the released JSON document still exists, with the same type.
@@ -188,8 +218,8 @@ fn work_both_ways(version: &str, verbs: &[Verb]) {
 #[test]
 fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
     let Some(old) = &release("0.1.1") else { return };
-    let mut fleet = Fleet::start(1, "--logs a");
-    fleet.run("user grant bob append --logs orders --transactions billing");
+    let mut fleet = secure_fleet(1, "--logs a", "");
+    fleet.run("user grant bob append --logs orders* --transactions billing*");
     let by_new = fleet.run("user list");
     fleet.binary = old.clone();
     let by_old = fleet.run("user list");

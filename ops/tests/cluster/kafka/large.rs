@@ -54,7 +54,7 @@ fn assert_released_clients_stop(fleet: &mut Fleet, log: &str) {
 #[test]
 fn large_records_pass_through_every_feature() {
     let http = unused_address();
-    let mut brokers = Brokers::start(1, &format!("--http {http}"));
+    let mut brokers = Brokers::start(1, &format!("--http {http} --http-records local"));
     let (raw, fleet) = (&mut brokers.connect("n1"), &mut brokers.fleet);
 
     // The default limit counts after compression.

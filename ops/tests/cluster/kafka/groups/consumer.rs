@@ -61,7 +61,7 @@ fn eager_consumers_migrate_and_return() {
 #[test]
 fn tools_and_metrics_show_a_member_until_its_session_ends() {
     let http = unused_address();
-    let mut brokers = start(&format!("--http {http}"));
+    let mut brokers = start(&format!("--http {http} --http-records local"));
     let raw = &mut Member::new(brokers.connect("n1"), "g", None).raw;
     let joined = raw.call(1, &join("m"));
     assert_eq!(joined.assignment.unwrap().topic_partitions[0].partitions, [0]);
