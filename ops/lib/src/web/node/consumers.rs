@@ -39,7 +39,7 @@ pub(super) struct Lags {
     /// By group, topic and partition.
     pub(super) partitions: Vec<([String; 3], u64)>,
     /// The groups whose unread records were deleted, and how many.
-    pub(super) losses: Vec<([String; 1], u64)>,
+    pub(super) losses: Vec<(String, u64)>,
 }
 
 /// Only the leader of the groups' log has these, because they take a survey of the cluster, and so that
@@ -54,9 +54,9 @@ pub(super) async fn lags(context: &Context, principal: &Principal) -> Option<Lag
     let groups = all.groups.iter().filter(|it| sees_group(&it.0));
     let topics = all.topics.iter().filter(|it| sees(&it.0));
     let partitions = all.partitions.iter().filter(|it| sees(&it.0));
-    let losses = all.losses.iter().filter(|([group], _)| sees_group(group));
+    let losses = all.losses.iter().filter(|(group, _)| sees_group(group));
     Some(Lags {
-        losses: losses.take(SERIES_COUNT_MAX).cloned().collect(),
+        losses: losses.cloned().collect(),
         groups: groups.cloned().collect(),
         topics: topics.take(SERIES_COUNT_MAX).cloned().collect(),
         partitions: partitions.take(SERIES_COUNT_MAX).cloned().collect(),
@@ -107,7 +107,7 @@ fn lags_of(all: Vec<ConsumerGroup>) -> Lags {
     groups.sort_by_key(|(_, lag, _)| Reverse(*lag));
     Lags {
         groups,
-        losses: largest(losses, |name| [name.clone()]),
+        losses: largest(losses, String::clone),
         topics: largest(topics, |it| it.map(String::clone)),
         partitions: largest(partitions, |(name, it)| {
             [name.clone(), it.topic.clone(), it.partition.to_string()]

@@ -422,7 +422,8 @@ impl Scrape {
         out.gauge("consumer_groups_rebalancing", "Those of them that are neither stable nor empty.", count)?;
         let largest = lags.iter().take(GROUP_COUNT_MAX).map(|(name, lag, _)| (&**name, *lag));
         out.gauges("consumer_lag_records", "Records that the group has yet to commit.", "group", largest)?;
-        out.table(Gauge, "consumer_lost_records", "Records after the group's committed offsets that retention or a trim has deleted.", ["group"], losses)?;
+        let largest = losses.iter().take(GROUP_COUNT_MAX).map(|(name, count)| (&**name, *count));
+        out.gauges("consumer_lost_records", "Records after the group's committed offsets that retention or a trim has deleted.", "group", largest)?;
         out.table(Gauge, "consumer_topic_lag_records", "The same in one topic.", ["group", "topic"], topics)?;
         out.table(Gauge, "consumer_partition_lag_records", "The same in one partition.", ["group", "topic", "partition"], partitions)
     }
@@ -521,7 +522,7 @@ mod tests {
             })),
             consumers: Some(Lags {
                 groups: (0..5_000).rev().map(|it| (format!("g{it}"), it, false)).collect(),
-                losses: vec![Default::default(); SERIES_COUNT_MAX],
+                losses: (0..2_000).map(|it| (format!("g{it}"), it)).collect(),
                 topics: vec![Default::default(); SERIES_COUNT_MAX],
                 partitions: vec![Default::default(); SERIES_COUNT_MAX],
             }),
