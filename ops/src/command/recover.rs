@@ -1,10 +1,10 @@
 //! `recover`: restarts a cluster from a surviving node.
 
+mod limits;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use ringwood_core::catalog::LiftedLimits;
 use ringwood_core::id::GroupId;
 use ringwood_core::topology::{KEPT_LABEL, KEPT_SUFFIX};
 use ringwood_kafka::topic::partition_of;
@@ -172,48 +172,6 @@ fn examine(
     Ok((ends, damage))
 }
 
-/// The command that sets a log's limits again. For a partition, it sets those of the whole topic.
-fn command_for(limits: &LiftedLimits) -> String {
-    let age = limits.retention.seconds.map(|seconds| {
-        let text = humantime::format_duration(Duration::from_secs(seconds)).to_string();
-        // A lone `m` would be refused as ambiguous.
-        text.replace(' ', "") + if text.ends_with('m') { "in" } else { "" }
-    });
-    let size = limits.retention.bytes.map(|bytes| format!("{bytes}B"));
-    let (mut command, age_flag, size_flag, compact_flag) = match &limits.topic {
-        Some(topic) => {
-            let policy = match age.is_some() || size.is_some() {
-                true => " -c cleanup.policy=compact,delete",
-                false => " -c cleanup.policy=compact",
-            };
-            (format!("topic alter {topic}"), "-c retention.ms=", "-c retention.bytes=", policy)
-        }
-        None => {
-            (format!("log alter {}", limits.log), "--retain-for ", "--retain-size ", " --compact")
-        }
-    };
-    command.extend(age.map(|age| format!(" {age_flag}{age}")));
-    command.extend(size.map(|size| format!(" {size_flag}{size}")));
-    if limits.was_compacted {
-        command += compact_flag;
-    }
-    command
-}
-
-/// Lists the limits that the recovery turns off.
-fn lifted_text(lifted: &[LiftedLimits]) -> String {
-    if lifted.is_empty() {
-        return String::new();
-    }
-    let mut text =
-        "retention and compaction are turned off, because later changes to them may be lost;\n\
-                    once the cluster runs, set those again that still hold:\n"
-            .to_owned();
-    let commands = BTreeSet::from_iter(lifted.iter().map(command_for));
-    text.extend(commands.iter().map(|command| format!("  ringwood {command}\n")));
-    text
-}
-
 /// Warns that a topic ends at its first missing partition.
 fn topic_warning(lost: &[String]) -> String {
     let names = lost.iter().map(String::as_str);
@@ -254,7 +212,7 @@ fn page(planned: &PlannedRecovery, ends: &BTreeMap<GroupId, u64>) -> String {
         if recovery.removed.is_empty() { "nobody".into() } else { recovery.removed.join(", ") },
         recovery.intact.len(),
         output::table_text(&mut table),
-        lifted_text(&planned.lifted),
+        limits::text(&planned.lifted, planned.topology()),
         topic_warning(&recovery.lost),
     )
 }

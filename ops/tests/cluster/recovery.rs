@@ -234,18 +234,27 @@ fn a_recovery_lifts_all_limits_and_prints_the_commands_that_set_them_again() {
     let mut fleet = Fleet::start(1, "--logs a");
     fleet.run("log create b --retain-for 90min --retain-size 1GB");
     fleet.run("topic create t -p 2 -c retention.ms=6min -c cleanup.policy=compact,delete");
+    fleet.run("topic create trimmable -c cleanup.policy=compact,delete");
     let limits =
         |fleet: &Fleet| ["retention", "compaction"].map(|it| fleet.column("log list", "logs", it));
     let before = limits(&fleet);
+    fleet.run("topic create uneven -p 2");
+    fleet.run("log delete uneven-1 --yes");
+    fleet.run("log create uneven-1 --retain-for 5s");
     fleet.running.clear();
     let plan = fleet.run("recover n1 --yes");
+    assert!(
+        plan.contains("topic uneven differed") && plan.contains("uneven-1 had --retain-for 5s")
+    );
+    assert!(plan.contains("trimmable -c cleanup.policy=compact,delete\n"), "{plan}");
     fleet.serve("n1", "");
     fleet.await_health();
     assert!(!fleet.run("log list").contains("compacted"));
     assert_eq!(fleet.json("topic describe t")["settings"], serde_json::json!({}));
 
     let commands = Vec::from_iter(plan.lines().filter_map(|it| it.strip_prefix("  ringwood ")));
-    assert_eq!(commands.len(), 2, "{plan}");
+    assert_eq!(commands.len(), 3, "{plan}");
+    fleet.run("topic delete uneven --yes");
     for command in commands {
         fleet.change(command);
     }
