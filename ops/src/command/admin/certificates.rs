@@ -15,7 +15,7 @@ use ringwood_ops::local::authority::ISSUED_FILE;
 use ringwood_ops::remote::connect::{self, catalog_failure};
 use serde_json::json;
 
-use super::{Ask, Flags, overview, print};
+use super::{Ask, Flags, confirm_steps, overview, print};
 
 pub(crate) const HOW_TO_REVOKE: &str =
     "find the old id with 'ringwood cert list', and run 'ringwood cert revoke ID'";
@@ -88,8 +88,7 @@ pub(crate) async fn run(subcommand: Subcommand, global: &Global) -> Result<Exit,
             list(rows, &connect::open(global).await?, global).await
         }
         Subcommand::Revoke { certificate, dir, flags } => {
-            let client = connect::open(global).await?;
-            revoke(&client, &certificate, dir.as_deref(), flags, global).await
+            revoke(&certificate, dir.as_deref(), flags, global).await
         }
     }
 }
@@ -129,20 +128,59 @@ async fn list(
     print(global, &document, &output::table_text(&mut table))
 }
 
-pub(super) async fn revoke(
+/// The certificate in a file or with an id, and its holder if that is known.
+fn identify(
+    named: &Path,
+    dir: Option<&Path>,
+) -> Result<(CertificateId, Option<Principal>), Failure> {
+    match named.to_string_lossy().trim().parse() {
+        Ok(id) => Ok((id, issued(dir)?.remove(&id).and_then(|it| Some(it.holder?.0)))),
+        Err(_) => read(named).map(|(holder, it)| (it.id, Some(holder))).map_err(|cause| {
+            Failure::new(Exit::Usage, format!("{}: {cause}", named.display()))
+                .fix("give a certificate's file, or its id of 32 digits from 'ringwood cert list'")
+        }),
+    }
+}
+
+/// Revokes the certificate of a node that is being replaced. That node is down, so it cannot confirm the change.
+pub(super) async fn revoke_replaced(
     client: &Client,
+    named: &Path,
+    node: &str,
+    flags: Flags,
+) -> Result<(), Failure> {
+    let (id, holder) = identify(named, None)?;
+    if holder != Some(Principal::Node(node.into())) {
+        let cause = match holder {
+            Some(holder) => format!("certificate {id} belongs to {holder}, not to node {node}"),
+            None => format!("the holder of certificate {id} is unknown"),
+        };
+        return Err(Failure::new(Exit::Refused, cause)
+            .fix("give the old node's certificate file, or its id from the directory certs"));
+    }
+    let change = Change::Access(vec![AccessChange::RevokeCertificate(id)]);
+    client.plan(&change).await.map_err(catalog_failure)?;
+    let step = format!("revoke certificate {id} of node {node}");
+    if flags.dry_run {
+        output::message(format!("would {step}"));
+        return Ok(());
+    }
+    if flags.prompts(Ask::Always) {
+        confirm_steps(&[step]).await?;
+    }
+    client.apply(&change).await.map_err(catalog_failure)?;
+    output::message(format!("revoked certificate {id} of node {node}"));
+    Ok(())
+}
+
+async fn revoke(
     named: &Path,
     dir: Option<&Path>,
     flags: Flags,
     global: &Global,
 ) -> Result<Exit, Failure> {
-    let (id, holder) = match named.to_string_lossy().trim().parse() {
-        Ok(id) => (id, issued(dir)?.remove(&id).and_then(|it| Some(it.holder?.0))),
-        Err(_) => read(named).map(|(holder, it)| (it.id, Some(holder))).map_err(|cause| {
-            Failure::new(Exit::Usage, format!("{}: {cause}", named.display()))
-                .fix("give a certificate's file, or its id of 32 digits from 'ringwood cert list'")
-        })?,
-    };
+    let (id, holder) = identify(named, dir)?;
+    let client = connect::open(global).await?;
     if client.tls().is_some_and(|it| it.expiries().own.id == Some(id)) {
         return Err(Failure::new(Exit::Refused, "this command itself uses that certificate")
             .fix("run it with another administrator's certificate, or a new one from 'ringwood cert issue --force'"));
@@ -160,5 +198,5 @@ pub(super) async fn revoke(
     }
     plan.warnings.push("this cannot be undone".into());
     let done = async { Ok(()) };
-    flags.commit(client, change, plan, Ask::Always, global, done).await
+    flags.commit(&client, change, plan, Ask::Always, global, done).await
 }

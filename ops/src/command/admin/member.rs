@@ -119,7 +119,7 @@ async fn replace(
     if let Some(named) = certificate.revoke {
         // A revocation cannot be undone, so the replacement must be possible.
         client.plan(&change).await.map_err(connect::catalog_failure)?;
-        certificates::revoke(client, &named, None, flags, global).await?;
+        certificates::revoke_replaced(client, &named, &old, flags).await?;
     } else if keeps_rights && !certificate.reuse_certificate {
         let cause = format!("the certificate of the old {old} would keep all rights");
         return Err(Failure::new(Exit::Refused, cause).fix(

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use kafka_protocol::messages::FetchRequest;
 use ringwood_testing::kafka::{Raw as Stream, fetch};
-use ringwood_testing::{Fleet, Served, eventually, feed, unused_address};
+use ringwood_testing::{Fleet, Served, eventually, feed, stderr, unused_address};
 
 use super::lifecycle::get;
 use super::logins::is_served;
@@ -65,6 +65,10 @@ fn a_revoked_or_expired_certificate_loses_every_port_and_its_successor_does_not(
 fn a_replacement_under_the_same_name_ends_the_rights_of_the_old_certificate() {
     let mut fleet = secure_fleet(3, "--logs a", "");
     copy(&fleet, "n3", "old");
+    fleet.change("log create single --replicas 1");
+    if let holder @ ("n1" | "n2") = &*fleet.leader_of("single") {
+        fleet.change(&format!("log move single --from {holder} --to n3"));
+    }
     let replace = "member replace n3 n3 --revoke certs/old.crt";
     fleet.destroy("n3");
     fleet.fails(5, &format!("{replace} --yes"), "no new node has joined");
@@ -77,8 +81,14 @@ fn a_replacement_under_the_same_name_ends_the_rights_of_the_old_certificate() {
     issue_node(&fleet, "n3");
     serve(&mut fleet, "n3", "--tls-cert certs/n3.crt");
     fleet.fails(5, "member replace n3 n3 --yes", "would keep all rights");
-    super::change_once_reachable(&fleet, replace);
+    let wrong = "member replace n3 n3 --revoke certs/n2.crt --dry-run";
+    eventually("the new node answers", || stderr(&fleet.output(wrong)).contains("not to node n3"));
+
+    // The log that was lost with the old node keeps neither the revocation nor the other logs waiting.
+    fleet.fails(5, &format!("{replace} --yes --wait --timeout 120s"), "single");
     fleet.fails(8, "log list --tls-cert certs/old.crt", "was revoked");
+    fleet.run("log delete single --yes");
+    super::change_once_reachable(&fleet, replace);
     fleet.await_health();
 }
 
