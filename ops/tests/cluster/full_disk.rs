@@ -145,7 +145,7 @@ fn a_compacted_log_on_a_full_disk_can_be_read_and_emptied() {
         line
     };
     let lines = Vec::from_iter((0..96).flat_map(line));
-    assert!(feed(&mut fleet.command("append c"), &lines).status.success());
+    assert!(feed(&mut fleet.command("append c --raw"), &lines).status.success());
     let kept = "log-3/segment-00000000";
     eventually("it is cleaned", || fleet.dir("n1").join(kept).exists());
     await_removal(fleet, "log-2/segment-00000000");

@@ -36,10 +36,8 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
     fleet.run("topic create t -p 2");
     let join = fleet.join_args("new", "n2", &unused_address());
     let archive = fleet.dir("archive");
-    let set = format!(
-        "cluster set --heal-after 1h --archive-grace 1h --archive {} --yes",
-        archive.display()
-    );
+    let set =
+        format!("cluster set --heal-after 1h --archive-grace 1h --archive {}", archive.display());
     for args in [
         &join,
         "init new --cluster d --node n --voters n=127.0.0.1:1",
@@ -53,9 +51,9 @@ fn plans_count_what_they_delete_and_dry_runs_change_nothing() {
         "check perf --log a",
         "lease acquire other --holder you",
         "lease renew l --holder me",
-        "log trim a --before 50 --yes",
+        "log trim a --before 50",
         "log fence a 5",
-        "log accept-loss a --yes",
+        "log accept-loss a",
         "user password bob",
         "lease release l --holder me",
         "backup restore-log copy a --as b",
@@ -129,17 +127,17 @@ fn without_a_terminal_only_changes_that_delete_or_are_final_need_confirmation() 
     fleet.run("backup create b");
     fleet.run("backup create b");
     for args in [
-        "log alter a --retain-for 1s --yes",
-        "log alter a --retain-size 1KB --yes",
-        "log alter a --compact --yes",
-        "log trim a --before 1 --yes",
-        "log accept-loss a --yes",
-        "topic alter t -c retention.ms=7 --yes",
-        "topic alter t -c cleanup.policy=compact --yes",
-        "topic alter t -p 2 --yes",
-        "backup prune b --keep 1 --yes",
-        "cluster set --shards 3 --yes",
-        "cluster upgrade --yes",
+        "log alter a --retain-for 1s",
+        "log alter a --retain-size 1KB",
+        "log alter a --compact",
+        "log trim a --before 1",
+        "log accept-loss a",
+        "topic alter t -c retention.ms=7",
+        "topic alter t -c cleanup.policy=compact",
+        "topic alter t -p 2",
+        "backup prune b --keep 1",
+        "cluster set --shards 3",
+        "cluster upgrade",
     ] {
         fleet.fails(5, args, "add --yes");
     }

@@ -34,7 +34,7 @@ pub(super) async fn check(
             "the change is stored, but not confirmed by {names}, which can run {log} under the old {old}"
         );
         return Err(Failure::new(Exit::Unknown, cause).fix(
-            "stop or reconnect those nodes; each applies the change once it reaches the others",
+            "if those nodes still run, stop or reconnect them; each applies the change once it reaches the others",
         ));
     }
     super::warn_of_unconfirmed(nodes, is_about_access);

@@ -30,7 +30,8 @@ impl Flags {
         let cause =
             "'serve' takes no retain-size or retain-for: a limit belongs to its log, not to a node";
         let fix = format!(
-            "remove them from the flags, variables and settings file, and once the cluster is up, run: {}",
+            "remove them from the flags, variables and settings file, and once the cluster is up, run: {}; \
+             the partitions of a topic share their limits, which 'ringwood topic alter' sets",
             commands.join(" && ")
         );
         Err(Failure::new(Exit::Usage, cause).fix(fix))

@@ -54,7 +54,7 @@ pub(crate) fn released() -> Option<String> {
 /// A trim as this binary takes it. Releases before 0.1.4 know no `--yes` there, and none before 0.2.0 asks.
 fn trim(binary: &str, log: &str, before: usize) -> String {
     let confirmation = if binary == ringwood_testing::current() { " --yes" } else { "" };
-    format!("log trim {log} --before {before}{confirmation} --yes")
+    format!("log trim {log} --before {before}{confirmation}")
 }
 
 /// Numbered lines with `size` bytes of padding.

@@ -51,7 +51,7 @@ fn a_recreated_or_altered_partition_gets_the_settings_of_its_topic() {
     fleet.run("topic alter t -c max.message.bytes=2MiB");
     eventually("the named setting is the topic's", || settings("t-2") == wanted);
     assert_eq!(settings("t-1"), own);
-    let align = "topic alter t -c cleanup.policy=compact,delete --reset retention.bytes --yes";
+    let align = "topic alter t -c cleanup.policy=compact,delete --reset retention.bytes";
     fleet.fails(5, align, "add --yes");
     fleet.change(align);
     assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));

@@ -70,9 +70,11 @@ fn a_thousand_stalled_consumers_hold_no_records_delay_no_replay_and_read_on() {
     assert_eq!(consume(&mut raw, &mut request(0)), [20]);
     let sizes = Vec::from_iter(stalled.iter_mut().map(Raw::read_size));
 
+    eventually("the replies have released their records", || {
+        broker.metric("kafka_released_bytes_total") > 1000 * 400_000
+    });
     broker.await_release();
     assert!(broker.metric("kafka_memory_bytes{for=\"replies\"}") < 1000 * (4 << 10));
-    assert!(broker.metric("kafka_released_bytes_total") > 1000 * 400_000);
     for (raw, size) in stalled.iter_mut().zip(sizes) {
         let response = raw.receive_rest::<FetchRequest>(12, size, &[]).unwrap();
         let received = records(&response.responses[0].partitions[0]).into_iter();

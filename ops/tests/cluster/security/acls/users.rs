@@ -122,7 +122,7 @@ fn no_idle_connection_late_request_or_failed_write_keeps_a_right() {
     let copy = fleet.dir("n1/catalog.copy");
     std::fs::remove_file(&copy).unwrap();
     std::fs::create_dir(&copy).unwrap();
-    fleet.run("user delete bob --yes");
+    fleet.fails(6, "user delete bob --yes", "not confirmed by n1");
     fleet.fails(8, "read app-0 --tls-cert certs/bob.crt", "no grants");
 }
 
