@@ -39,9 +39,15 @@ fn prometheus_scrapes_the_nodes_and_every_dashboard_query_has_data() {
     let mut cluster = Cluster::start(3, "orders-0");
     // A group that has read 40 of 100 records, as the Kafka listener would store it.
     cluster.fleet.run("append orders-0 --count 100");
+    // It has lost all records of a second topic.
+    cluster.fleet.run("log create trimmed-0");
+    cluster.fleet.run("append trimmed-0 --count 10");
+    cluster.fleet.run("log trim trimmed-0 --before 10 --yes");
     cluster.fleet.run("log create __kafka_groups");
     let committed = json!({ "log": 1, "offset": 40, "metadata": "" });
-    let record = json!({ "offsets": [GROUP, [[["orders", 0], committed]]] });
+    let behind = json!({ "log": 2, "offset": 0, "metadata": "" });
+    let offsets = json!([[["orders", 0], committed], [["trimmed", 0], behind]]);
+    let record = json!({ "offsets": [GROUP, offsets] });
     cluster.fleet.feed("append __kafka_groups", &record.to_string());
 
     cluster.fleet.run("log create prices --compact");
