@@ -209,7 +209,7 @@ impl Catalog {
                 log.continue_history(change.restored_epoch, end);
             }
             if log.tiering.is_on() {
-                // Explicit limits keep the nodes' own `--retain` flags away.
+                // Up to release 0.1.7, a node's own limits applied to a log without any. Replays must agree.
                 log.retention.get_or_insert_default();
             }
         });

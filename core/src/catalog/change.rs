@@ -428,7 +428,7 @@ impl LogOptions {
         switch(&mut tiering.on, |it| it.tiering.is_on());
         number(&mut tiering.local_bytes, |it| it.tiering.local_bytes);
         number(&mut tiering.local_seconds, |it| it.tiering.local_seconds);
-        // Any limit of its own, even none, keeps the nodes' `--retain` flags away.
+        // A limit that was lifted differs from one that was never set.
         if model.retention.is_some() && logs.iter().any(|it| it.retention.is_none()) {
             self.retain_seconds = self.retain_seconds.or(Self::like(model).retain_seconds);
         }

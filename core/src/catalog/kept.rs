@@ -63,7 +63,7 @@ impl Catalog {
         let Some(log) = self.topology.logs.get(&group).filter(needs_kept) else {
             return;
         };
-        // Explicit limits keep the nodes' own `--retain` flags away from both logs.
+        // Up to release 0.1.7, a node's own limits applied to a log without any. Replays must agree.
         let kept = Log {
             retention: Some(Retention::default()),
             restoring: log.restoring,

@@ -55,7 +55,8 @@ impl History {
         if self.has_required_tls {
             return Err(
                 "this node has required TLS, and now has no certificate; give it --tls-cert, or \
-                 RINGWOOD_SERVE_TLS_CERT. To turn TLS off, first start it once with --tls-mode allow"
+                 RINGWOOD_SERVE_TLS_CERT. To turn TLS off, first restart all nodes with --tls-mode prefer, \
+                 and then with allow"
                     .into(),
             );
         }
