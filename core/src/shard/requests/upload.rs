@@ -150,7 +150,10 @@ impl Requests<'_> {
         ack: Ack,
     ) -> Result<(), AppendRefusal> {
         let stub = self.check_stub(slot, conditions, frame)?;
-        let is_own = |it: &&mut Upload| (it.connection, it.header) == (ack.connection, *header);
+        // The header's checksum is only a claim until the stub is stored.
+        let is_own = |it: &&mut Upload| {
+            (it.connection, it.header, it.stub) == (ack.connection, *header, stub)
+        };
         if self.upload(slot).filter(is_own).is_none() {
             self.active_upload(slot).map_or(Ok(()), Upload::delay_other)?;
         }
