@@ -96,24 +96,25 @@ pub(super) async fn prune(args: PruneArgs, global: &Global) -> Result<Exit, Fail
         steps.push(format!("delete {} objects of {}", plan.object_count, show(plan.size)));
         confirm_steps(&steps).await?;
     }
-    let it = prune::prune(&store, &keep, &forgotten, args.flags.dry_run).await?;
-    warn(&it.warnings);
+    let pruned = prune::prune(&store, &keep, &forgotten, args.flags.dry_run).await?;
+    warn(&pruned.warnings);
     let verb = if args.flags.dry_run { "would delete" } else { "deleted" };
-    let mut text = String::from_iter(it.deleted.iter().map(|id| format!("{verb} backup {id}\n")));
+    let mut text =
+        String::from_iter(pruned.deleted.iter().map(|id| format!("{verb} backup {id}\n")));
     text += &format!(
         "{verb} {} objects of {}; backups kept: {}\n",
-        it.object_count,
-        show(it.size),
-        it.kept.len()
+        pruned.object_count,
+        show(pruned.size),
+        pruned.kept.len()
     );
     let document = json!({
         "schema": "ringwood.pruned/v1",
         "dry_run": args.flags.dry_run,
-        "kept": it.kept,
-        "deleted": it.deleted,
-        "objects": it.object_count,
-        "bytes": Wide(it.size),
-        "warnings": it.warnings,
+        "kept": pruned.kept,
+        "deleted": pruned.deleted,
+        "objects": pruned.object_count,
+        "bytes": Wide(pruned.size),
+        "warnings": pruned.warnings,
     });
     print(global, &document, &text)
 }
