@@ -153,11 +153,9 @@ fn of_cgroup_v1(directory: &Path, meminfo: &str, read: Read<'_>) -> Option<Limit
     }
     let names = ["total_active_file", "total_inactive_file"];
     let files: usize = names.iter().filter_map(|name| field(&stat, name)).sum();
-    // Version 1 does not say how much of a cgroup's kernel memory is reclaimable. The machine's total bounds that part.
-    let kernel = number(directory.join("memory.kmem.usage_in_bytes"), read).unwrap_or(0);
-    let objects = kernel.min(kib_field(meminfo, "SReclaimable").unwrap_or(0));
+    // Version 1 does not say how much of a cgroup's kernel memory is reclaimable, so none counts as free.
     let usage = number(directory.join("memory.usage_in_bytes"), read).unwrap_or(0);
-    Some(Limit { size, used: usage.saturating_sub(files + objects), counts: Counts::Pages })
+    Some(Limit { size, used: usage.saturating_sub(files), counts: Counts::Pages })
 }
 
 #[cfg(test)]
@@ -221,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_memory_counts_as_free_in_version_1_as_far_as_the_machine_can_reclaim_any() {
+    fn only_the_page_cache_counts_as_free_in_version_1() {
         let headroom = |kernel: &str| {
             let files = [
                 ("memory/memory.limit_in_bytes", "3000M"),
@@ -232,7 +230,7 @@ mod tests {
             ];
             memory("4:memory:/docker/1\n", &files).1
         };
-        assert_eq!([headroom("0"), headroom("300M"), headroom("2000M")], [0, 300, 500]);
+        assert_eq!([headroom("0"), headroom("300M"), headroom("2000M")], [0; 3]);
     }
 
     #[test]

@@ -204,6 +204,19 @@ fn only_a_fast_load_gets_slabs_ahead() {
 }
 
 #[test]
+fn ordered_slabs_count_against_the_limit_before_they_arrive() {
+    let mut world = World::new(6);
+    for _ in 0..5 {
+        world.cache(Origin::Window, SLAB_SIZE, false);
+    }
+    world.end_turn();
+    assert_eq!(world.order_count, 1);
+    world.cache(Origin::Window, SLAB_SIZE, false);
+    world.deliver_orders();
+    assert_eq!(world.pool.slab_count, 6);
+}
+
+#[test]
 fn after_a_refused_allocation_the_pool_reuses_its_slabs_until_the_next_limit() {
     let mut world = World::new(30);
     world.cache(Origin::Window, SLAB_SIZE, false);
