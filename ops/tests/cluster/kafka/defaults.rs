@@ -128,3 +128,32 @@ fn a_topic_keeps_the_defaults_of_its_creation_beneath_its_own_settings() {
     assert_eq!(fleet.json("topic describe t")["warnings"], json!([]));
     assert_eq!(from_defaults(raw, TOPIC, "t"), json!({ "retention.ms": "86400000" }));
 }
+
+#[test]
+fn the_synonyms_of_a_setting_show_what_a_reset_would_bring() {
+    let brokers = Brokers::start(1, "");
+    let mut raw = brokers.connect("n1");
+    assert_eq!(set_for_all(&mut raw, &[("log.retention.ms", "3600000")]), 0);
+    raw.create("own", 1, 1, &[("retention.ms", "604800000")]);
+    raw.create("plain", 1, 1, &[]);
+    let request = kafka_protocol::messages::MetadataRequest::default();
+    let id = raw.call(9, &request).brokers[0].node_id.0.to_string();
+    let mut synonyms = |kind: i8, name: &str, key: &str, is_wanted: bool| {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(name))
+            .with_configuration_keys(Some(vec![text(key)]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let response = raw.call(4, &request.with_include_synonyms(is_wanted));
+        let found = response.results[0].configs[0].synonyms.iter();
+        let found =
+            found.map(|it| format!("{}={} {}", it.name, it.value.as_ref().unwrap(), it.source));
+        Vec::from_iter(found)
+    };
+    let all = ["retention.ms=604800000 1", "log.retention.ms=3600000 3", "log.retention.ms=-1 5"];
+    assert_eq!(synonyms(TOPIC, "own", "retention.ms", true), all);
+    assert_eq!(synonyms(TOPIC, "plain", "retention.ms", true), all[1..]);
+    assert_eq!(synonyms(BROKER, &id, "log.retention.ms", true), all[1..]);
+    assert_eq!(synonyms(TOPIC, "plain", "cleanup.policy", true), ["log.cleanup.policy=delete 5"]);
+    assert_eq!(synonyms(TOPIC, "own", "retention.ms", false), [""; 0]);
+}

@@ -5,7 +5,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use ringwood_core::topology::{Level, TopicDefault};
 use ringwood_net::client::admin::Change;
 
-use super::entry;
+use super::{entry, synonym};
 use crate::cluster::Cluster;
 use crate::cluster::survey::broker_id;
 use crate::coordinator::{SESSION_TIMEOUTS, heartbeat_interval};
@@ -14,7 +14,7 @@ use crate::security::access::User;
 use crate::topic::names::OFFSETS_TOPIC;
 use crate::topic::settings::{self, Kind, Settings};
 use crate::wire::request::Edit;
-use crate::wire::{Code, Error};
+use crate::wire::{Code, Error, SOURCE_DEFAULT};
 
 const SOURCE_BROKER: i8 = 2;
 const RATES: [&str; 2] =
@@ -40,6 +40,15 @@ const TOPIC_DEFAULTS: &[(&str, &str)] = &[
     ("retention.ms", "log.retention.ms"),
     ("unclean.leader.election.enable", "unclean.leader.election.enable"),
 ];
+
+/// The broker setting that is the default of a topic's setting, or else that setting itself.
+pub(super) fn name_of_default(name: &str) -> &str {
+    match TOPIC_DEFAULTS.iter().find(|(of_topic, _)| *of_topic == name) {
+        Some((_, of_broker)) => of_broker,
+        None if name == settings::MESSAGE_BYTES => TopicDefault::MessageBytes.name(),
+        None => name,
+    }
+}
 
 pub(super) fn unchangeable() -> Error {
     let cause = "only the settings of topics, the defaults for new topics (--entity-default) and the \
@@ -124,14 +133,20 @@ pub(super) fn broker_entries(
         settings::with_defaults(&unset, in_sync_min).filter_map(|(name, value, kind)| {
             Some((TOPIC_DEFAULTS.iter().find(|it| it.0 == name)?.1, value, kind))
         });
-    let is_overridden = |name| {
+    let is_overridden = |name: &str| {
         TopicDefault::named(name).is_some_and(|it| topology.topic_defaults.get(it).is_some())
     };
-    let fixed = own.into_iter().chain(defaults).filter(|(name, ..)| !is_overridden(name));
-    let fixed = fixed.map(|(name, value, kind)| {
+    let (hidden, fixed): (Vec<_>, Vec<_>) =
+        own.into_iter().chain(defaults).partition(|(name, ..)| is_overridden(name));
+    let fixed = fixed.into_iter().map(|(name, value, kind)| {
         entry(name, &value, kind).with_read_only(TopicDefault::named(name).is_none())
     });
-    let shared = super::defaults::entries(topology.topic_defaults);
+    let shared = super::defaults::entries(topology.topic_defaults).map(|entry| {
+        let built_in = hidden.iter().filter(|(name, ..)| *name == entry.name.as_str());
+        let synonyms = built_in.map(|(name, value, _)| synonym(name, value, SOURCE_DEFAULT));
+        let synonyms = synonyms.collect();
+        entry.with_synonyms(synonyms)
+    });
     let rates = topology.move_rate_limit.into_iter().flat_map(|rate| {
         RATES.map(|name| entry(name, &rate.to_string(), LONG).with_config_source(SOURCE_BROKER))
     });

@@ -3,7 +3,7 @@
 mod broker;
 mod defaults;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
 use kafka_protocol::messages::describe_configs_response::{
@@ -35,6 +35,25 @@ fn entry(name: &str, value: &str, kind: Kind) -> Entry {
         .with_documentation(None)
 }
 
+fn synonym(name: &str, value: &str, source: i8) -> DescribeConfigsSynonym {
+    let synonym = DescribeConfigsSynonym::default().with_name(text(name));
+    synonym.with_value(Some(text(value))).with_source(source)
+}
+
+/// The values that a topic's setting can take, from the one in effect to the built-in default.
+fn topic_synonyms(
+    set: &Settings,
+    name: &str,
+    built_in: Option<&str>,
+) -> Vec<DescribeConfigsSynonym> {
+    let broker_name = broker::name_of_default(name);
+    let own = set.get(name).map(|value| synonym(name, value, SOURCE_TOPIC));
+    let copied = settings::defaults::copied(set, name);
+    let copied = copied.map(|value| synonym(broker_name, value, SOURCE_CLUSTER));
+    let built_in = built_in.map(|value| synonym(broker_name, value, SOURCE_DEFAULT));
+    [own, copied, built_in].into_iter().flatten().collect()
+}
+
 /// All settings of a topic with this many voters.
 pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool) -> Vec<Entry> {
     let in_sync_min = settings::in_sync_min(voter_count, has_spare);
@@ -51,6 +70,14 @@ pub(crate) fn topic_entries(set: &Settings, voter_count: usize, has_spare: bool)
             }
             false => entry(name, &value, kind),
         }
+    });
+    let unset = Settings::new();
+    let built_in = settings::with_defaults(&unset, in_sync_min);
+    let built_in = BTreeMap::from_iter(built_in.map(|(name, value, _)| (name, value)));
+    let entries = entries.map(|entry| {
+        let built_in = built_in.get(entry.name.as_str()).map(String::as_str);
+        let synonyms = topic_synonyms(set, &entry.name, built_in);
+        entry.with_synonyms(synonyms)
     });
     entries.collect()
 }
@@ -75,9 +102,13 @@ pub(crate) async fn describe_configs(
         result
             .configs
             .retain(|it| wanted.is_empty() || wanted.iter().any(|key| key == it.name.as_str()));
-        for it in result.configs.iter_mut().filter(|_| wants_synonyms) {
-            let synonym = DescribeConfigsSynonym::default().with_name(it.name.clone());
-            it.synonyms = vec![synonym.with_value(it.value.clone()).with_source(it.config_source)];
+        for entry in &mut result.configs {
+            if !wants_synonyms {
+                entry.synonyms.clear();
+            } else if kind == RESOURCE_BROKER {
+                let value = entry.value.as_deref().unwrap_or_default();
+                entry.synonyms.insert(0, synonym(&entry.name, value, entry.config_source));
+            }
         }
         response.results.push(result.with_resource_type(kind).with_resource_name(text(&name)));
     }

@@ -30,10 +30,13 @@ pub(crate) fn only(settings: &Settings) -> Settings {
 
 /// The topic's own value of a setting, or else its copy of the default.
 pub(crate) fn value<'a>(settings: &'a Settings, name: &str) -> Option<&'a String> {
-    settings.get(name).or_else(|| {
-        let (_, default) = COPIED.iter().find(|(copied, _)| *copied == name)?;
-        settings.get(default.name())
-    })
+    settings.get(name).or_else(|| copied(settings, name))
+}
+
+/// The topic's copy of a setting's default.
+pub(crate) fn copied<'a>(settings: &'a Settings, name: &str) -> Option<&'a String> {
+    let (_, default) = COPIED.iter().find(|(copied, _)| *copied == name)?;
+    settings.get(default.name())
 }
 
 /// The settings that apply, all under the names of topic settings.

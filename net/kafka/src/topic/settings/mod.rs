@@ -30,7 +30,7 @@ const LAG_MIN_MS: &str = "min.compaction.lag.ms";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-const MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const MESSAGE_BYTES: &str = "max.message.bytes";
 /// Kafka's default limit for a batch.
 pub(crate) const BATCH_SIZE_MAX: usize = 1_048_588;
 const NEVER: &str = "9223372036854775807";
