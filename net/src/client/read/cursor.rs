@@ -23,6 +23,9 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Pause before a fetch is retried after a transient error.
 const RETRY: Duration = Duration::from_millis(10);
 
+/// A cursor expects at least this many stored bytes per record.
+const RECORD_SIZE_MIN: u64 = 2 << 10;
+
 /// A position in a log. All reads are cancel safe, and an error leaves the position unchanged.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub struct Cursor {
     end_offset: u64,
     /// The block that holds the record before `from`, if it could be read.
     last_block: Option<BlockMark>,
+    /// The stored bytes per offset in the latest page.
+    record_size: u64,
     step: Step,
     /// The outstanding request of `step`.
     pending: Option<PendingPage>,
@@ -79,6 +84,7 @@ impl Client {
             from,
             end_offset: 0,
             last_block: None,
+            record_size: RECORD_SIZE_MIN,
             step: Step::Start,
             pending: None,
             ahead: None,
@@ -269,6 +275,9 @@ impl Cursor {
     }
 
     fn deliver<T: Decode>(&mut self, mut page: Page) -> Result<Vec<T>, FetchError> {
+        if let Some(extent) = page.extent().filter(|extent| !extent.offsets.is_empty()) {
+            self.record_size = extent.size.div_ceil(extent.offsets.end - extent.offsets.start);
+        }
         let (records, next) = page.take_records()?;
         self.range.skips_trimmed &= records.is_empty();
         // Compressed blocks may be decoded only in part.
@@ -298,6 +307,13 @@ impl Cursor {
         if ahead.is_empty() { self.ask() } else { Ok(()) }
     }
 
+    /// Twice the expected size of the rest of the range. A fetch returns at least one block, however small this is.
+    fn fetch_size(&self) -> u32 {
+        let count = self.range.limit(self.from) - self.from;
+        let size = count.saturating_mul(2 * self.record_size.max(RECORD_SIZE_MIN));
+        size.clamp(1, FETCH_SIZE_MAX.into()) as u32
+    }
+
     fn ask(&mut self) -> Result<(), FetchError> {
         let (id, client) = (self.id()?, &self.client);
         let records = |wait| ReadRequest {
@@ -306,7 +322,7 @@ impl Cursor {
             borrows: false,
             reader: self.reader,
             from: self.from,
-            size_max: FETCH_SIZE_MAX,
+            size_max: self.fetch_size(),
             wait,
             mode: self.mode,
             isolation: self.isolation,

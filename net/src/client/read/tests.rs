@@ -178,6 +178,24 @@ async fn a_search_by_time_is_exact_and_reads_little_after_a_future_record_was_tr
     }
 }
 
+#[tokio::test]
+async fn a_short_range_fetches_little_more_than_its_records_and_a_long_one_needs_few_fetches() {
+    let (client, _cluster, _dir) = start().await;
+    let log = client.log("a");
+    for _ in 0..200 {
+        log.append(vec![0; 20_000]).await.unwrap();
+    }
+    for (count, reply_count_max) in [(1, 2), (10, 3), (150, 6)] {
+        COUNTS.take();
+        let records = log.read(20..20 + count).await.unwrap().collect().await.unwrap();
+        let counts = COUNTS.take();
+        assert_eq!(records.len() as u64, count);
+        let size = counts.fetched_size as u64;
+        assert!(size < 2 * count * 20_000, "{size} bytes for {count} records");
+        assert!(counts.replies <= reply_count_max, "{} replies for {count}", counts.replies);
+    }
+}
+
 /// A client whose requests take 100 ms to arrive.
 async fn connect_far(cluster: &Cluster) -> Client {
     let node = cluster.endpoints()[0].clone();
