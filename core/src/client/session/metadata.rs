@@ -10,8 +10,8 @@ use crate::topology::{are_rivals, era_of};
 /// The pause between two requests for metadata, and between two dials of an idle client.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
 
-const SHUT_OUT: &str =
-    "the cluster was recovered without it, or it has yet to enter the recovery; see its log";
+/// A kept survivor may be waiting, so this must not suggest that the node was left out.
+const BEFORE_RECOVERY: &str = "it has not entered the cluster's recovery; its log says why";
 
 /// How recent the client's metadata is.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl Session {
     ) -> Result<(), LinkFault> {
         let (era, own_era) = (era_of(revision), era_of(self.revision()));
         let result = if era < own_era {
-            Err(wrong_cluster(SHUT_OUT))
+            Err(wrong_cluster(BEFORE_RECOVERY))
         } else if are_rivals(revision, self.revision()) {
             Err(wrong_cluster("it follows another recovery of the cluster"))
         } else if era > own_era && self.cluster.is_some() && !self.may_name_cluster(at) {
@@ -110,7 +110,7 @@ impl Session {
             |endpoint: &Endpoint| endpoint.open().is_some() && era_of(endpoint.revision) < era;
         let at = self.endpoints.iter().position(is_outdated)?;
         self.set_other_history(at, true);
-        Some((self.endpoints[at].open()?, wrong_cluster(SHUT_OUT)))
+        Some((self.endpoints[at].open()?, wrong_cluster(BEFORE_RECOVERY)))
     }
 
     /// Whether an address has left or rejoined [`addresses`](Self::addresses) since the last call.

@@ -55,6 +55,8 @@ fn survivors_with_nearly_full_disks_set_their_state_aside_elsewhere_or_go_withou
         let warnings = fleet.json("status")["warnings"].to_string();
         warnings.contains("n2 cannot apply") && warnings.contains("no room to set")
     });
+    let status = fleet.json("status").to_string();
+    assert!(!status.contains("recovered without"), "{status}");
     fleet.kill("n2");
     fleet.serve("n2", "--no-set-aside");
     eventually("n2 follows", || {
