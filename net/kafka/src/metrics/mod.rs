@@ -48,6 +48,8 @@ pub struct Counters {
     /// The bytes of records that unsent replies have released, and those that they have read again.
     pub released_bytes: AtomicU64,
     pub reread_bytes: AtomicU64,
+    /// Fetches that released their records while they waited, and then read them afresh.
+    pub replanned_fetches: AtomicU64,
     /// The reads and long polls that it has made for consumers.
     pub log_reads: AtomicU64,
     /// The subscriptions to this node's logs that it has started.

@@ -313,8 +313,11 @@ impl<'a> Consumer<'a> {
 
     /// Adds the leaders' addresses, and counts the response.
     fn complete(&self, finished: Finished) -> Fetched {
-        let Finished { mut response, records, memory } = finished;
+        let Finished { mut response, records, memory, was_planned_again } = finished;
         let counters = self.cluster.counters();
+        if was_planned_again {
+            counters.replanned_fetches.fetch_add(1, Ordering::Relaxed);
+        }
         let partitions = response.partitions.iter();
         let rewind_count = partitions.filter(|partition| partition.divergence.is_some()).count();
         if rewind_count > 0 || !response.leaders.is_empty() {

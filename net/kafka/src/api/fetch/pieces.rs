@@ -261,8 +261,38 @@ fn shared(bytes: Bytes) -> Slices {
     slices
 }
 
+/// The pages that have been read again for consecutive pieces of one log.
+#[derive(Default)]
+pub(super) struct Pages {
+    target: Option<Rc<Target>>,
+    list: Vec<Found>,
+}
+
+impl Pages {
+    /// Keeps only a page with which the next piece starts. That piece has the records of `target` from this offset on.
+    pub(super) fn begin(&mut self, target: &Rc<Target>, from: u64) {
+        let is_same_log = self.target.replace(Rc::clone(target)).is_some_and(|it| it == *target);
+        let is_of_use = |page: &Found| (page.from..page.end).contains(&from);
+        self.list.retain(|page| is_same_log && !target.is_view && is_of_use(page));
+    }
+
+    /// The offsets of the piece that have yet to be read.
+    pub(super) fn missing(&self, offsets: &Range<u64>) -> Option<Range<u64>> {
+        let from = self.list.last().map_or(offsets.start, |page| page.end);
+        (from < offsets.end).then_some(from..offsets.end)
+    }
+
+    pub(super) fn add(&mut self, page: Found) {
+        self.list.push(page);
+    }
+
+    pub(super) fn encode(&self, offsets: Range<u64>, format: Format) -> Slices {
+        encode_again(&self.list, offsets, format)
+    }
+}
+
 /// Encodes the records at these offsets as [`Pieces::add`] did, however the pages divide them.
-pub(super) fn encode_again(pages: &[Found], offsets: Range<u64>, format: Format) -> Slices {
+fn encode_again(pages: &[Found], offsets: Range<u64>, format: Format) -> Slices {
     let mut parts: Vec<Part> = Vec::new();
     let mut next = offsets.start;
     for page in pages {

@@ -8,12 +8,11 @@ use ringwood_core::fair_queue::Demand;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until};
 
-use super::pieces::{Origin, Piece, encode_again};
+use super::pieces::{Origin, Pages, Piece};
 use super::planner::RESPONSE_SIZE_MAX;
 use super::reply::{Hold, Reply, Shed};
 use super::{Consumer, Target};
 use crate::budget::{Charge, Owner};
-use crate::cluster::found::Found;
 use crate::security::access::{Operation, User};
 use crate::wire::Code;
 use crate::wire::slices::Slices;
@@ -25,13 +24,6 @@ pub(crate) trait Socket {
 
     /// Waits until the socket takes further bytes.
     async fn has_room(&self) -> io::Result<()>;
-}
-
-/// The pages that have been read for consecutive pieces of one log.
-#[derive(Default)]
-struct Pages {
-    target: Option<Rc<Target>>,
-    list: Vec<Found>,
 }
 
 impl Consumer<'_> {
@@ -169,19 +161,14 @@ impl Consumer<'_> {
             }
             Origin::Framing => unreachable!("framing is never released"),
         };
-        let is_same_log = pages.target.replace(Rc::clone(target)).is_some_and(|it| it == *target);
-        let is_of_use = |page: &Found| (page.from..page.end).contains(&offsets.start);
-        pages.list.retain(|page| is_same_log && !target.is_view && is_of_use(page));
-        loop {
-            let from = pages.list.last().map_or(offsets.start, |page| page.end);
-            if from >= offsets.end {
-                return Ok(encode_again(&pages.list, offsets, target.format));
-            }
-            let page = self.read_again(user, target, from..offsets.end, read_size).await?;
+        pages.begin(target, offsets.start);
+        while let Some(missing) = pages.missing(&offsets) {
+            let page = self.read_again(user, target, missing, read_size).await?;
             if !page.has_records() {
                 return Err(Code::OffsetOutOfRange);
             }
-            pages.list.push(page);
+            pages.add(page);
         }
+        Ok(pages.encode(offsets, target.format))
     }
 }

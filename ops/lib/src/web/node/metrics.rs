@@ -376,6 +376,7 @@ impl Scrape {
         let count = kafka.stalled_consumers.load(Ordering::Relaxed);
         out.counter("kafka_stalled_consumers", "Connections that were closed because their unread records were released, and could not be read again.", count)?;
         out.counter("kafka_released_bytes", "Records that unsent replies have dropped from memory.", kafka.released_bytes.load(Ordering::Relaxed))?;
+        out.counter("kafka_replanned_fetches", "Fetches that released their records while they waited, and then read them afresh.", kafka.replanned_fetches.load(Ordering::Relaxed))?;
         out.counter("kafka_reread_bytes", "Records that unsent replies have read again.", kafka.reread_bytes.load(Ordering::Relaxed))?;
         out.counter("kafka_log_reads", "Reads and long polls that the listener has made for consumers.", kafka.log_reads.load(Ordering::Relaxed))?;
         out.counter("kafka_subscriptions", "Subscriptions to this node's logs that the listener has started.", kafka.subscriptions.load(Ordering::Relaxed))?;

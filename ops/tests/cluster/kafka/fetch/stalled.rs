@@ -1,6 +1,7 @@
 //! A reply that cannot be sent holds no records, and its consumer still gets the right bytes.
 
 use bytes::Bytes;
+use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
@@ -145,4 +146,33 @@ fn a_reply_whose_records_are_cleaned_closes_its_connection_and_the_next_keeps_th
     replace(3);
     let response = again.receive_rest::<FetchRequest>(12, size, &[]).unwrap();
     assert_eq!(records(&response.responses[0].partitions[0])[0].offset, 40);
+}
+
+#[test]
+fn a_fetch_that_waits_for_more_bytes_outlasts_a_trim_and_a_deletion_of_its_released_records() {
+    let broker = Broker::start();
+    let mut raw = broker.brokers.connect("n1");
+    let mut request = fetch("kept", &[0], 1 << 20).with_min_bytes(100_000).with_max_wait_ms(30_000);
+    for topic in ["trimmed", "deleted"] {
+        request.topics.extend(fetch(topic, &[0], 1 << 20).topics);
+    }
+    for topic in ["kept", "trimmed", "deleted"] {
+        raw.create(topic, 1, 1, &[]);
+        raw.produce(topic, 0, record("first"));
+    }
+    let mut consumer = broker.brokers.connect("n1");
+    consumer.send(12, &request);
+    // Longer than a waiting fetch holds its records.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    broker.await_release();
+    broker.brokers.fleet.run("log trim trimmed-0 --before 1 --yes");
+    broker.brokers.fleet.run("topic delete deleted --yes");
+    raw.produce("kept", 0, record(value(0, 100_000)));
+
+    let topics = consumer.receive::<FetchRequest>(12).unwrap().responses;
+    let errors = topics.iter().map(|topic| Code::try_from_code(topic.partitions[0].error_code));
+    let expected = [None, Some(Code::OffsetOutOfRange), Some(Code::UnknownTopicOrPartition)];
+    assert_eq!(Vec::from_iter(errors), expected);
+    assert_eq!(records(&topics[0].partitions[0])[0].offset, 0);
+    assert_eq!(broker.metric("kafka_replanned_fetches_total"), 1);
 }

@@ -6,6 +6,9 @@
 //!      ▲          │ its records are not there yet, or its watch    └─▶ Closed: the consumer must act
 //!      └─ Paused ◀┘ has ended
 //! ```
+//!
+//! A draft that waits for more bytes may release its records. Those can be cleaned, trimmed or deleted meanwhile, so
+//! it is never sent. Once its wait is over, a second draft takes its place, which ends with its first records.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -16,9 +19,9 @@ use ringwood_core::bugs::{self, Bug};
 use tokio::time::Instant;
 
 use super::{Action, History, Reach, Read, Unresolved, latest};
-use crate::api::fetch::READ_SIZE_MAX;
 use crate::api::fetch::pieces::{Keep, Pieces};
 use crate::api::fetch::session::{Partition, Resolution, Session};
+use crate::api::fetch::{HOLD_TIME, READ_SIZE_MAX};
 use crate::budget::{Admission, Charge, Owner, Pool};
 use crate::cluster::found::{Found, Offsets};
 use crate::cluster::racks::Replica;
@@ -145,6 +148,7 @@ pub(super) enum Allowance {
 pub(super) struct Draft {
     deadline: Instant,
     size_min: usize,
+    size_max: usize,
     /// Whether it would wait for records.
     pub(super) waits: bool,
     pub(super) entries: Vec<Entry>,
@@ -175,14 +179,26 @@ pub(super) struct Draft {
     pub(super) doubts_refusals: bool,
     /// A partition is cut or closed, so waiting would gain nothing.
     is_final: bool,
+    /// It has taken the place of a draft that had released records.
+    pub(super) is_second: bool,
 }
 
 impl Draft {
     pub(super) fn new(now: Instant, request: &Fetch, memory: Charge) -> Self {
         Self {
-            deadline: now + request.wait.min(WAIT_MAX),
             size_min: request.size_min,
             waits: request.size_min > 0 && !request.wait.is_zero(),
+            ..Self::empty(now + request.wait.min(WAIT_MAX), request.size_max, memory)
+        }
+    }
+
+    /// A draft that waits until it has any record.
+    fn empty(deadline: Instant, size_max: usize, memory: Charge) -> Self {
+        Self {
+            deadline,
+            size_min: 1,
+            size_max,
+            waits: true,
             entries: Vec::new(),
             positions: BTreeMap::new(),
             unresolved: Vec::new(),
@@ -193,14 +209,33 @@ impl Draft {
             pause: PAUSE_MIN,
             awaited_count: 0,
             size: 0,
-            room: request.size_max.min(RESPONSE_SIZE_MAX),
+            room: size_max.min(RESPONSE_SIZE_MAX),
             allowance: Allowance::None,
             reading_size: 0,
             memory,
             held_since: None,
             doubts_refusals: false,
             is_final: false,
+            is_second: false,
         }
+    }
+
+    pub(super) fn has_released_records(&self) -> bool {
+        let mut pieces = self.entries.iter().flat_map(|entry| &entry.records.list);
+        pieces.any(|piece| piece.slices().is_none())
+    }
+
+    /// The draft that reads the same partitions again, from the consumer's positions.
+    pub(super) fn into_second(self, now: Instant, session: &mut Session) -> Self {
+        assert!(!self.is_second, "a second draft does not wait while it holds records");
+        // The records may have to come from the archive again.
+        let deadline = self.deadline.max(now + HOLD_TIME);
+        let mut second = Self::empty(deadline, self.size_max, self.memory);
+        second.is_second = true;
+        for entry in self.entries {
+            second.open(entry.number, &mut session[entry.number]);
+        }
+        second
     }
 
     pub(super) fn position_of(&self, number: usize) -> Option<usize> {

@@ -21,6 +21,7 @@ pub(in crate::api::fetch) struct Finished {
     pub(in crate::api::fetch) records: Vec<Pieces>,
     /// It covers the records.
     pub(in crate::api::fetch) memory: Charge,
+    pub(in crate::api::fetch) was_planned_again: bool,
 }
 
 fn bounds(offsets: Offsets) -> Bounds {
@@ -35,6 +36,7 @@ impl Planner {
     ) -> Finished {
         let mut draft = self.draft.take().expect("a response has begun");
         assert_eq!(draft.awaited_count, 0, "each action is answered");
+        assert!(!draft.has_released_records(), "a reply starts with all its records");
         let mut response = wire::Response { session_id: self.session.id(), ..Default::default() };
         let mut records = Vec::new();
         let is_full = self.session.listed().is_some();
@@ -79,7 +81,7 @@ impl Planner {
             }
         }
         draft.memory.set(records.iter().map(Pieces::memory_size).sum());
-        Finished { response, records, memory: draft.memory }
+        Finished { response, records, memory: draft.memory, was_planned_again: draft.is_second }
     }
 
     /// Prepares a partition for the next response.

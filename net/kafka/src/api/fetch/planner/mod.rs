@@ -202,6 +202,11 @@ impl Planner {
         }
         draft.charge(session);
         match action {
+            Action::Respond if draft.has_released_records() => {
+                let first = self.draft.take().expect("a response has begun");
+                self.draft = Some(first.into_second(now, &mut self.session));
+                self.next(now)
+            }
             Action::Wait(until) => {
                 Action::Wait(draft.held_since.map_or(until, |since| until.min(since + HOLD_TIME)))
             }

@@ -160,6 +160,40 @@ fn a_response_that_waits_for_more_bytes_releases_its_records() {
 }
 
 #[test]
+fn a_response_whose_released_records_are_trimmed_reports_that_for_their_partition_alone() {
+    let mut world = world(2, 5);
+    let mut request = request(&[0, 0], MIB, MIB);
+    request.size_min = MIB;
+    let positions = request.topics[0].1.iter().copied().collect();
+    world.ask(0, request, &positions);
+    while world.plan(0).is_none() {}
+    world.consumers[0].planner.on(world.now, Event::MemoryWanted);
+    while world.logs[0].offsets().first == Some(0) {
+        world.logs[0].trim(&mut world.rng);
+    }
+    let counts = Vec::from_iter(world.answer(0).iter().map(|offsets| offsets.len() as u64));
+    assert_eq!(counts, [0, ends(&world)[1]]);
+    assert_eq!((world.counts.out_of_range, world.counts.replanned), (1, 1));
+}
+
+#[test]
+fn a_partition_is_resolved_again_only_if_its_consumer_names_other_epochs() {
+    for (leader_epoch, fetched_epoch, stays_resolved) in
+        [(-1, -1, true), (3, -1, false), (-1, 3, false)]
+    {
+        let mut world = world(1, 1);
+        let mut request = request(&ends(&world), MIB, MIB);
+        world.fetch(0, request.clone());
+        let position = &mut request.topics[0].1[0].1;
+        (position.leader_epoch, position.fetched_epoch) = (leader_epoch, fetched_epoch);
+        let session = &mut world.consumers[0].planner.session;
+        session.apply(&request, 7).unwrap();
+        assert_eq!(session[0].is_resolved, stays_resolved);
+        assert_eq!(session.active().is_empty(), stays_resolved);
+    }
+}
+
+#[test]
 fn a_response_with_enough_records_does_not_chase_a_busy_log() {
     let mut world = world(1, 1);
     world.consumers.push(world.connect());

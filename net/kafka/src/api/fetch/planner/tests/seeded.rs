@@ -180,6 +180,8 @@ impl Client {
                     Ok(Some(sending)) => self.on_response(world, at, &sending),
                     Ok(None) => {}
                     Err(()) => {
+                        let is_prompt = !matches!(self.habit, Habit::Slow | Habit::Stalls);
+                        assert!(!is_prompt || is_calm, "a consumer that reads promptly is cut off");
                         world.consumers[at] = world.connect();
                         self.epoch = self.epoch.min(0);
                     }
@@ -280,9 +282,10 @@ fn every_response_matches_the_logs() {
         println!("seed {seed}");
         runs.push(play(seed));
     }
-    let situations: [fn(&Counts) -> u32; 6] = [
+    let situations: [fn(&Counts) -> u32; 7] = [
         |run| run.responses,
         |run| run.restored,
+        |run| run.replanned,
         |run| run.changed,
         |run| run.out_of_range,
         |run| run.complete,

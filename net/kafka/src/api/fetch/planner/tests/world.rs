@@ -12,7 +12,7 @@ use ringwood_core::id::GroupId;
 use tokio::time::Instant;
 
 use super::log::Log;
-use crate::api::fetch::pieces::{Origin, encode_again};
+use crate::api::fetch::pieces::{Origin, Pages};
 use crate::api::fetch::planner::{Action, Event, Finished, Outcome, Planner, Read};
 use crate::api::fetch::reply::{Reply, Shed};
 use crate::api::fetch::session::Resolution;
@@ -46,6 +46,7 @@ pub(super) struct Counts {
     pub(super) read_size: usize,
     pub(super) responses: u32,
     pub(super) restored: u32,
+    pub(super) replanned: u32,
     pub(super) changed: u32,
     pub(super) out_of_range: u32,
     pub(super) complete: u32,
@@ -308,7 +309,9 @@ impl World {
     }
 
     fn finish(&mut self, at: usize) {
-        let Finished { response, records, memory } = self.consumers[at].planner.finish(|_| None);
+        let Finished { response, records, memory, was_planned_again } =
+            self.consumers[at].planner.finish(|_| None);
+        self.counts.replanned += u32::from(was_planned_again);
         let header = Header {
             error: Default::default(),
             key: kafka_protocol::messages::ApiKey::Fetch,
@@ -341,20 +344,20 @@ impl World {
     pub(super) fn receive(&mut self, at: usize, size: usize) -> Result<Option<Box<Sending>>, ()> {
         let Phase::Sending(sending) = &mut self.consumers[at].phase else { unreachable!() };
         if sending.reply.io_slices().is_empty() {
+            let mut pages = Pages::default();
             for piece in sending.reply.released(self.rng.usize(..20_000)) {
                 let Origin::Records(offsets) = piece.origin.clone() else { unreachable!() };
                 let log = &self.logs[piece.target.source.log.0 as usize];
-                let mut pages: Vec<Found> = Vec::new();
-                while let from = pages.last().map_or(offsets.start, |page| page.end)
-                    && from < offsets.end
-                    && let Ok(page) =
-                        log.read(from, self.rng.usize(..5_000), false, Isolation::Uncommitted)
+                pages.begin(&piece.target, offsets.start);
+                while let Some(missing) = pages.missing(&offsets)
+                    && let size = self.rng.usize(..5_000)
+                    && let Ok(page) = log.read(missing.start, size, false, Isolation::Uncommitted)
                 {
-                    pages.push(page);
+                    pages.add(page);
                 }
                 let is_intact =
                     !log.is_cleaned(offsets.start) && Some(offsets.start) >= log.offsets().first;
-                if !piece.restore(encode_again(&pages, offsets, piece.target.format)) {
+                if !piece.restore(pages.encode(offsets, piece.target.format)) {
                     assert!(!is_intact, "unchanged records were encoded differently");
                     self.counts.changed += 1;
                     return Err(());
