@@ -24,8 +24,6 @@ pub(crate) mod status_request;
 pub mod sum;
 #[doc(hidden)]
 pub mod v2;
-#[doc(hidden)]
-pub mod window;
 pub mod writer;
 
 use rkyv::util::AlignedVec;

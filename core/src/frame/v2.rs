@@ -79,7 +79,7 @@ pub struct Accept {
 }
 
 /// Tells a caller how much of its connection has arrived. Wire version 7 added it.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
     /// The bytes since the start of the connection, without those of TLS.
     pub size: u64,

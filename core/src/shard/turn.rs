@@ -110,7 +110,7 @@ impl Shard {
             self.replication().send_heartbeats();
         }
         self.seal_and_send();
-        self.requests().serve_line();
+        self.requests().serve_queue();
         self.reader().end_turn();
         self.route_events();
         let has_woken = self.finish_turn();

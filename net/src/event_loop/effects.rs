@@ -147,7 +147,7 @@ impl EventLoop {
             if connection.outbox.is_empty() || connection.outbox.is_sending() {
                 continue;
             }
-            connection.outbox.take_encrypted(now, usize::MAX, connection.tls.as_mut(), batch);
+            connection.outbox.take_encrypted(now, connection.tls.as_mut(), batch);
             match &connection.carrier {
                 Carrier::Socket(socket) => {
                     connection.send =

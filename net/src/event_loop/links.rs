@@ -51,7 +51,7 @@ impl EventLoop {
     #[inline]
     pub(super) fn report_link_rooms(&mut self, now: Nanos) {
         let Self { peers, shard, effects, .. } = self;
-        peers.report_rooms(now, |peer, lane, room| {
+        peers.report_rooms(|peer, lane, room| {
             shard.step_event(now, Event::LinkRoom(peer, lane, room), effects);
         });
     }
@@ -109,7 +109,7 @@ impl EventLoop {
         }
         let peer = link.peer;
         if let Ok(Outcome::Received(lease)) = result {
-            if let Some((reason, why)) = link.on_received(now, &lease) {
+            if let Some((reason, why)) = link.on_received(&lease) {
                 let is_gossiped = link.is_on_gossiped_address();
                 self.drop_link(now, id, None);
                 // A wrong gossiped address is no misconfiguration. It is also no reason to fall back
@@ -143,8 +143,10 @@ impl EventLoop {
         }
         match result {
             Ok(_) => {
+                // Logs may wait for room.
+                let was_full = link.room() == 0;
                 link.outbox.on_sent();
-                !link.outbox.is_empty()
+                was_full || !link.outbox.is_empty()
             }
             Err(error) => {
                 self.drop_link(now, id, Some(error));

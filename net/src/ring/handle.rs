@@ -116,6 +116,14 @@ impl Socket {
         self.tune_with(CALLER_PROBE, CALLER_SILENCE_MS)
     }
 
+    /// Makes sends wait while this many bytes have yet to leave the socket (`TCP_NOTSENT_LOWAT`). Bytes in flight do
+    /// not count. `None` restores the system's default.
+    pub(crate) fn limit_unsent(&self, size: Option<u64>) {
+        let size = size.map_or(0, |size| size.try_into().unwrap_or(u32::MAX));
+        // A connection works without the limit too.
+        let _ = socket2::SockRef::from(&self.shared.fd).set_tcp_notsent_lowat(size);
+    }
+
     fn tune_with(&self, probe: Duration, silence_ms: u32) -> Result<(), IoError> {
         let fd = &self.shared.fd;
         sockopt::set_tcp_nodelay(fd, true)

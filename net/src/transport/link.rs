@@ -11,8 +11,8 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::detour::Accepted;
 use ringwood_core::frame::link::LinkReplies;
+use ringwood_core::frame::receipt::SentBytes;
 use ringwood_core::frame::v2::ClusterState;
-use ringwood_core::frame::window::Window;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::limits::PEER_QUEUE_SIZE_MAX;
 use ringwood_core::shard::Outgoing;
@@ -76,7 +76,9 @@ pub(crate) struct Link {
     pub(crate) generation: u32,
     pub(crate) dropped_count: u64,
     pub(crate) replies: LinkReplies,
-    pub(super) window: Window,
+    pub(super) sent: SentBytes,
+    /// The socket's limit for unsent bytes, once it has one.
+    unsent_size_max: Option<u64>,
     /// The next connection uses wire version 1.
     is_downgraded: bool,
     /// A lane to this peer has timed out, so the next handshake is padded.
@@ -110,7 +112,8 @@ impl Link {
             generation: 0,
             dropped_count: 0,
             replies: LinkReplies::new(peer, None),
-            window: Window::new(now),
+            sent: SentBytes::default(),
+            unsent_size_max: None,
             is_downgraded: false,
             has_timed_out: false,
             state: State::Waiting { until: now },
@@ -204,15 +207,12 @@ impl Link {
         let is_v1 = std::mem::take(&mut self.is_downgraded);
         self.state = State::Up { socket, since: now, is_v1 };
         self.replies = LinkReplies::new(self.peer, (!is_v1).then_some(now));
-        self.window = Window::new(now);
+        self.sent = SentBytes::default();
+        self.unsent_size_max = None;
     }
 
     /// Takes the peer's reply. Returns once why the link is unusable.
-    pub(crate) fn on_received(
-        &mut self,
-        now: Nanos,
-        lease: &[u8],
-    ) -> Option<(Option<RefusedReason>, String)> {
+    pub(crate) fn on_received(&mut self, lease: &[u8]) -> Option<(Option<RefusedReason>, String)> {
         let (mut failure, before) = (None, self.replies.receipt());
         let mut take = |bytes: &[u8]| failure = failure.take().or(self.replies.push(bytes));
         match &mut self.tls {
@@ -223,7 +223,7 @@ impl Link {
             }
         }
         if let Some(receipt) = self.replies.receipt().filter(|it| Some(*it) != before)
-            && self.window.on_receipt(now, receipt).is_err()
+            && self.sent.on_receipt(receipt).is_err()
         {
             failure = failure.or(Some((None, "its receipt does not match the bytes sent".into())));
         }
@@ -266,32 +266,35 @@ impl Link {
     pub(super) fn accepted(&self) -> Option<Accepted> {
         let State::Up { is_v1, .. } = self.state else { return None };
         let takes_detours = self.replies.gets_receipts();
-        let waited = if takes_detours { self.window.waited() } else { Nanos(0) };
+        let waited = if takes_detours { self.sent.waited() } else { Nanos(0) };
         (is_v1 || self.replies.is_accepted()).then_some(Accepted { waited, takes_detours })
     }
 
-    /// The room of the window; `None` without a connection, or if the peer has shown that it sends no receipts.
+    /// The limit for unsent bytes; `None` without a connection, or if the peer has shown that it sends no receipts.
     #[inline]
-    fn window_room(&self, now: Nanos) -> Option<u64> {
-        let has_window = matches!(self.state, State::Up { is_v1: false, .. })
+    fn limit(&self) -> Option<u64> {
+        let has_limit = matches!(self.state, State::Up { is_v1: false, .. })
             && (self.replies.gets_receipts() || !self.replies.is_accepted());
-        has_window.then(|| self.window.room(now))
+        has_limit.then(|| self.sent.unsent_size_max())
     }
 
-    /// The bytes of further frames that could leave at once.
+    /// The bytes of further frames that may wait for the socket.
     #[inline]
-    pub(super) fn room(&self, now: Nanos) -> u64 {
-        let queued_size = self.outbox.queued_size() as u64;
-        self.window_room(now).map_or(u64::MAX, |room| room.saturating_sub(queued_size))
+    pub(crate) fn room(&self) -> u64 {
+        self.limit().map_or(u64::MAX, |limit| limit.saturating_sub(self.outbox.size() as u64))
     }
 
-    /// Fills `batch` for the next send. Heartbeats and votes never wait for a window.
+    /// Fills `batch` for the next send. That completes only once the socket has few enough unsent bytes.
     #[inline]
     pub(crate) fn take_batch(&mut self, now: Nanos, batch: &mut Vec<Bytes>) {
-        let room = self.window_room(now).filter(|_| self.lane != Lane::Control);
-        let room = room.map_or(usize::MAX, |it| it as usize);
-        let size = self.outbox.take_encrypted(now, room, self.tls.as_mut(), batch);
-        self.window.on_send(now, size);
+        let limit = self.limit();
+        if std::mem::replace(&mut self.unsent_size_max, limit) != limit
+            && let Some(socket) = self.socket()
+        {
+            socket.limit_unsent(limit);
+        }
+        let size = self.outbox.take_encrypted(now, self.tls.as_mut(), batch);
+        self.sent.on_send(size);
     }
 
     /// Redials early because the peer is known to be reachable. Also abandons a dial that is not
@@ -336,8 +339,7 @@ impl Link {
             self.dropped_count += 1;
             return;
         }
-        let is_stalled = self.outbox.is_stalled(now) || self.room(now) == 0;
-        if !is_up || is_stalled || self.outbox.size() > ZERO_COPY_SIZE_MAX {
+        if !is_up || self.outbox.is_stalled(now) || self.outbox.size() > ZERO_COPY_SIZE_MAX {
             for slice in &mut frame.payload {
                 *slice = Bytes::copy_from_slice(slice);
             }
@@ -453,7 +455,7 @@ pub(super) mod tests {
         dial(&mut link, BEGIN);
         link.on_connected(BEGIN);
         assert!(shares_payload(&mut link));
-        link.outbox.push_bytes(vec![0; link.room(BEGIN) as usize].into());
-        assert!(!shares_payload(&mut link), "the window is full");
+        link.outbox.push_bytes(vec![0; ZERO_COPY_SIZE_MAX].into());
+        assert!(!shares_payload(&mut link), "the queue is long");
     }
 }

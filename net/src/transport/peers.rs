@@ -98,10 +98,10 @@ impl Lanes {
 
     /// Rooms are rounded down to a power of two, so that they seldom change.
     #[inline]
-    fn report_rooms(&mut self, now: Nanos, report: &mut impl FnMut(NodeId, Lane, u64)) {
+    fn report_rooms(&mut self, report: &mut impl FnMut(NodeId, Lane, u64)) {
         for (at, lane) in LIMITED_LANES.into_iter().enumerate() {
             let carrier = if self.detours.has_failed(lane) { self.carrier(lane) } else { lane };
-            let room = self.links[position_of(carrier)].room(now);
+            let room = self.links[position_of(carrier)].room();
             let room = room.checked_ilog2().map_or(0, |exponent| 1 << exponent);
             if self.reported_rooms[at].replace(room) != Some(room) {
                 report(self.peer(), lane, room);
@@ -110,7 +110,7 @@ impl Lanes {
     }
 
     fn on_listened(&mut self, interval: Nanos) -> Vec<LaneChange> {
-        self.links.iter_mut().for_each(|link| link.window.on_listened(interval));
+        self.links.iter_mut().for_each(|link| link.sent.on_listened(interval));
         let (peer, mut changes) = (self.peer(), Vec::new());
         for verdict in self.detours.on_listened(interval, self.connections()) {
             match verdict {
@@ -215,9 +215,9 @@ impl Peers {
 
     /// Reports each lane whose room has changed. The room is that of the connection which carries the lane.
     #[inline]
-    pub(crate) fn report_rooms(&mut self, now: Nanos, mut report: impl FnMut(NodeId, Lane, u64)) {
+    pub(crate) fn report_rooms(&mut self, mut report: impl FnMut(NodeId, Lane, u64)) {
         for lanes in self.lanes.iter_mut().filter(|it| it.peer() != NO_PEER) {
-            lanes.report_rooms(now, &mut report);
+            lanes.report_rooms(&mut report);
         }
     }
 
@@ -316,10 +316,7 @@ mod tests {
             dial(link, BEGIN);
             link.on_connected(BEGIN);
             for reply in &replies[..count] {
-                assert_eq!(
-                    link.on_received(BEGIN, &reply.frame(ClusterTag::of(ClusterId(1)))),
-                    None
-                );
+                assert_eq!(link.on_received(&reply.frame(ClusterTag::of(ClusterId(1)))), None);
             }
         }
         lanes
@@ -327,7 +324,7 @@ mod tests {
 
     fn rooms(lanes: &mut Lanes) -> Vec<(Lane, u64)> {
         let mut rooms = Vec::new();
-        lanes.report_rooms(BEGIN, &mut |_, lane, room| rooms.push((lane, room)));
+        lanes.report_rooms(&mut |_, lane, room| rooms.push((lane, room)));
         rooms
     }
 
@@ -345,11 +342,14 @@ mod tests {
     }
 
     #[test]
-    fn a_window_holds_back_records_unless_the_peer_sends_no_receipts() {
-        for (reply_count, size) in [(0, 16 << 10), (1, 50_000), (2, 16 << 10)] {
-            let mut lanes = connected([reply_count; 3]);
-            LANES.into_iter().for_each(|lane| send_bytes(&mut lanes, lane, 50_000));
-            assert_eq!(sent_sizes(&mut lanes), [50_000, size, size], "{reply_count} replies");
+    fn no_send_waits_for_a_receipt() {
+        let mut lanes = connected([2; 3]);
+        for _ in 0..10 {
+            LANES.into_iter().for_each(|lane| send_bytes(&mut lanes, lane, 500_000));
+            assert_eq!(sent_sizes(&mut lanes), [500_000; 3]);
+            assert_eq!(lanes.links[1].room(), 0);
+            lanes.links.iter_mut().for_each(|link| link.outbox.on_sent());
+            assert_eq!(lanes.links[1].room(), 32 << 10);
         }
     }
 
@@ -357,17 +357,17 @@ mod tests {
     fn the_shard_learns_each_change_in_the_room_of_a_lanes_carrier() {
         const NO_LIMIT: u64 = 1 << 63;
         let mut lanes = connected([2, 2, 0]);
-        assert_eq!(rooms(&mut lanes), [(Lane::Data, 16 << 10), (Lane::Bulk, 16 << 10)]);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, 32 << 10), (Lane::Bulk, 32 << 10)]);
         send_bytes(&mut lanes, Lane::Data, 1);
-        assert_eq!(rooms(&mut lanes), [(Lane::Data, 8 << 10)]);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, 16 << 10)]);
         send_bytes(&mut lanes, Lane::Data, 1_000);
         sent_sizes(&mut lanes);
         assert_eq!(rooms(&mut lanes), []);
         lanes.detours.on_listened(MINUTE, lanes.connections());
-        send_bytes(&mut lanes, Lane::Bulk, 16 << 10);
+        send_bytes(&mut lanes, Lane::Bulk, 32 << 10);
         assert_eq!(rooms(&mut lanes), [(Lane::Data, 0), (Lane::Bulk, 0)]);
         lanes.links[1].on_lost(BEGIN, None);
-        assert_eq!(rooms(&mut lanes), [(Lane::Data, NO_LIMIT), (Lane::Bulk, 16 << 10)]);
+        assert_eq!(rooms(&mut lanes), [(Lane::Data, NO_LIMIT), (Lane::Bulk, 32 << 10)]);
         lanes.reassign(BEGIN, NodeId(3));
         assert_eq!(rooms(&mut lanes), [(Lane::Data, NO_LIMIT), (Lane::Bulk, NO_LIMIT)]);
     }
@@ -376,7 +376,7 @@ mod tests {
     fn a_receipt_for_bytes_that_were_not_sent_ends_the_connection() {
         let receipt = v2::Message::Receipt(v2::Receipt { size: 1, step: 2 << 10 });
         let receipt = receipt.frame(ClusterTag::of(ClusterId(1)));
-        assert!(connected([2; 3]).links[1].on_received(BEGIN, &receipt).is_some());
+        assert!(connected([2; 3]).links[1].on_received(&receipt).is_some());
     }
 
     /// Sends a message on the data lane, and returns the lanes that have queued it.
@@ -428,7 +428,7 @@ mod tests {
     fn only_the_connection_without_a_receipt_is_overdue() {
         for silent in 0..LANES.len() {
             let mut lanes = connected([2; 3]);
-            lanes.links[silent].window.on_send(BEGIN, 1);
+            lanes.links[silent].sent.on_send(1);
             lanes.on_listened(MINUTE);
             let overdue = lanes.links.each_ref().map(|it| it.is_overdue(BEGIN));
             assert_eq!(overdue, [0, 1, 2].map(|it| it == silent));
@@ -475,7 +475,7 @@ mod tests {
         set_nodes(&mut peers, &[OTHER]);
         assert_eq!(Vec::from_iter(peers.lanes.iter().map(Lanes::peer)), [NO_PEER, OTHER]);
         let mut reported = Vec::new();
-        peers.report_rooms(BEGIN, |peer, lane, _| reported.push((peer, lane)));
+        peers.report_rooms(|peer, lane, _| reported.push((peer, lane)));
         assert_eq!(reported, [(OTHER, Lane::Data), (OTHER, Lane::Bulk)]);
     }
 

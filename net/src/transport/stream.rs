@@ -70,11 +70,6 @@ impl Outbox {
         self.size
     }
 
-    /// Bytes that no send has taken yet.
-    pub(crate) fn queued_size(&self) -> usize {
-        self.size - self.size_sending
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.size == 0
     }
@@ -113,13 +108,8 @@ impl Outbox {
         Slice { bytes, ends_frame: true }
     }
 
-    #[cfg(test)]
+    /// Fills `batch` for the next send, unless one is in flight.
     pub(crate) fn take_batch(&mut self, now: Nanos, batch: &mut Vec<Bytes>) {
-        self.take_within(now, usize::MAX, batch);
-    }
-
-    /// Fills `batch` for the next send, unless one is in flight. It stops after `room` bytes, also within a frame.
-    fn take_within(&mut self, now: Nanos, room: usize, batch: &mut Vec<Bytes>) {
         assert!(batch.is_empty());
         if self.is_sending() {
             return;
@@ -129,24 +119,18 @@ impl Outbox {
         let is_single = self.slices.len() <= 2
             && self.slices.front().is_some_and(|it| it.ends_frame == (self.slices.len() == 1));
         let may_pack = self.may_pack && !is_single;
-        while batch.len() < SEND_SLICE_COUNT_MAX && self.size_sending < room {
-            let left = room - self.size_sending;
-            let Some(slice) = self.slices.front_mut() else {
+        while batch.len() < SEND_SLICE_COUNT_MAX {
+            let Some(slice) = self.slices.front() else {
                 break;
             };
             let is_head = may_pack && !self.is_within_frame;
             let packed = is_head.then(|| Packer::frame_size(&slice.bytes)).flatten();
-            let packed = packed.filter(|size| *size <= left);
-            let size = packed.unwrap_or(slice.bytes.len().min(left));
+            let size = packed.unwrap_or(slice.bytes.len());
             if self.size_sending > 0 && self.size_sending + size > SEND_SIZE_MAX {
                 break;
             }
             self.size_sending += size;
-            let Slice { bytes, ends_frame } = if size < slice.bytes.len() {
-                Slice { bytes: slice.bytes.split_to(size), ends_frame: false }
-            } else {
-                self.slices.pop_front().expect("it is the front")
-            };
+            let Slice { bytes, ends_frame } = self.slices.pop_front().expect("it is the front");
             if packed.is_none() {
                 self.is_within_frame = !ends_frame;
                 self.packer.finish(batch);
@@ -164,18 +148,17 @@ impl Outbox {
         self.packer.finish(batch);
     }
 
-    /// Like [`take_within`](Self::take_within), through TLS if the connection has it. Frames stay queued
+    /// Like [`take_batch`](Self::take_batch), through TLS if the connection has it. Frames stay queued
     /// until the handshake has verified the receiver, so the batch may be empty. Returns the size of the plaintext.
     #[inline]
     pub(crate) fn take_encrypted(
         &mut self,
         now: Nanos,
-        room: usize,
         tls: Option<&mut Session>,
         batch: &mut Vec<Bytes>,
     ) -> usize {
         if tls.as_ref().is_none_or(|it| it.is_established()) {
-            self.take_within(now, room, batch);
+            self.take_batch(now, batch);
         }
         let plaintext_size = batch.iter().map(Bytes::len).sum();
         let Some(tls) = tls.filter(|_| plaintext_size > 0 || !self.is_sending()) else {
@@ -230,11 +213,8 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use ringwood_core::InlineVec;
-    use ringwood_core::frame::assembler::{Assembler, TagPolicy};
     use ringwood_core::frame::client::AppendReply;
     use ringwood_core::frame::header::ClusterTag;
-    use ringwood_core::frame::message::Message;
-    use ringwood_core::frame::v2::Received;
     use ringwood_core::frame::writer::FrameWriter;
     use ringwood_core::id::ClusterId;
 
@@ -281,36 +261,6 @@ mod tests {
             outbox.take_batch(Nanos(1), &mut batch);
             outbox.on_sent();
             assert_eq!((batch.len(), outbox.size()), (slice_count, 0));
-        }
-    }
-
-    #[test]
-    fn any_room_yields_the_same_frames_and_is_never_exceeded() {
-        let tag = ClusterTag::of(ClusterId(1));
-        for room in [1, 31, 32, 100, 250, 1_000] {
-            let mut outbox = Outbox::new();
-            outbox.may_pack = true;
-            for request in 0..20 {
-                let mut head = bytes::BytesMut::new();
-                FrameWriter::new(tag).write(&AppendReply { request, ..<_>::default() }, &mut head);
-                outbox.push_bytes(head.freeze());
-            }
-            let mut assembler = Assembler::<&[u8]>::new(TagPolicy::Exact(tag));
-            let mut requests = Vec::new();
-            while !outbox.is_empty() {
-                let mut batch = Vec::new();
-                let size = outbox.take_encrypted(Nanos(1), room, None, &mut batch);
-                assert!(size == batch.concat().len() && size <= room);
-                outbox.on_sent();
-                assembler.push_copy(&batch.concat());
-                while let Some(Received::V1(frame)) = assembler.next_any().unwrap() {
-                    let Ok(Message::AppendReply(reply)) = frame.message() else {
-                        panic!("another kind")
-                    };
-                    requests.push(reply.request.to_native());
-                }
-            }
-            assert_eq!(requests, Vec::from_iter(0..20), "with a room of {room}");
         }
     }
 

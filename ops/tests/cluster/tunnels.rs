@@ -1,9 +1,9 @@
-//! A slow tunnel between nodes, which puts the bytes of all connections in one queue without a limit.
+//! A slow tunnel between nodes. Like a router, it has one short queue for all connections.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ struct State {
     time_per_byte: Duration,
     /// The tunnel closes new connections of this lane.
     refused: Option<Lane>,
-    queued_size: usize,
-    queued_size_max: usize,
+    /// The tunnel passes nothing back on the data and bulk lanes, so no receipt arrives.
+    holds_receipts: bool,
     forwarded_size: usize,
 }
 
@@ -34,7 +34,8 @@ struct Piece {
 fn tunnel(target: String, state: &Arc<Mutex<State>>) -> String {
     let address = unused_address();
     let listener = TcpListener::bind(&address).unwrap();
-    let (queue, pieces) = channel();
+    rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 16 << 10).unwrap();
+    let (queue, pieces) = sync_channel(4);
     let shared = Arc::clone(state);
     thread::spawn(move || transmit(&pieces, &shared));
     let state = Arc::clone(state);
@@ -49,23 +50,32 @@ fn tunnel(target: String, state: &Arc<Mutex<State>>) -> String {
     address
 }
 
-fn enqueue(mut caller: TcpStream, callee: TcpStream, queue: &Sender<Piece>, state: &Mutex<State>) {
+fn enqueue(
+    mut caller: TcpStream,
+    callee: TcpStream,
+    queue: &SyncSender<Piece>,
+    state: &Arc<Mutex<State>>,
+) {
     let _ = (caller.set_nodelay(true), callee.set_nodelay(true));
     let (mut replies, mut back) = (callee.try_clone().unwrap(), caller.try_clone().unwrap());
+    let mut buffer = [0; 4 << 10];
+    let Ok(size @ 1..) = caller.peek(&mut buffer) else { return };
+    let lane = lane_of(&buffer[..size]);
+    let shared = Arc::clone(state);
     thread::spawn(move || {
-        let _ = std::io::copy(&mut replies, &mut back);
+        while let Ok(size @ 1..) = replies.read(&mut buffer) {
+            while lane != Lane::Control && shared.lock().unwrap().holds_receipts {
+                thread::sleep(Duration::from_millis(10));
+            }
+            let _ = back.write_all(&buffer[..size]);
+        }
         back.shutdown(Shutdown::Both)
     });
     let callee = Arc::new(callee);
-    let mut buffer = [0; 4 << 10];
-    let mut lane = None;
     while let Ok(size @ 1..) = caller.read(&mut buffer) {
-        let mut state = state.lock().unwrap();
-        if state.refused == Some(*lane.get_or_insert_with(|| lane_of(&buffer[..size]))) {
+        if state.lock().unwrap().refused == Some(lane) {
             break;
         }
-        state.queued_size += size;
-        state.queued_size_max = state.queued_size_max.max(state.queued_size);
         queue.send(Piece { callee: Arc::clone(&callee), bytes: buffer[..size].to_vec() }).unwrap();
     }
     queue.send(Piece { callee, bytes: Vec::new() }).unwrap();
@@ -80,9 +90,7 @@ fn transmit(pieces: &Receiver<Piece>, state: &Mutex<State>) {
         if bytes.is_empty() || (&*callee).write_all(&bytes).is_err() {
             let _ = callee.shutdown(Shutdown::Both);
         }
-        let mut state = state.lock().unwrap();
-        state.queued_size -= bytes.len();
-        state.forwarded_size += bytes.len();
+        state.lock().unwrap().forwarded_size += bytes.len();
     }
 }
 
@@ -121,7 +129,7 @@ impl Tunnelled {
         let time_per_byte = Duration::from_secs(1) / bytes_per_second;
         let mut state = self.state.lock().unwrap();
         (state.time_per_byte, state.refused) = (time_per_byte, refused);
-        (state.queued_size_max, state.forwarded_size) = (0, 0);
+        state.forwarded_size = 0;
         drop(state);
         self.served.push(self.nodes.serve(current(), 1, ""));
     }
@@ -137,8 +145,18 @@ fn a_record_commits_although_the_tunnel_takes_longer_than_any_election_timeout()
     let record = "x".repeat(1_000_000) + "\n";
     cluster.nodes.run(current(), "append a", &record);
     assert!(cluster.nodes.run(current(), "read a", "") == format!("first\n{record}"));
-    let queued_size = cluster.state.lock().unwrap().queued_size_max;
-    assert!(queued_size < record.len() / 2, "heartbeats waited behind {queued_size} bytes");
+}
+
+/// On a far link, the first receipts take a round trip each.
+#[test]
+fn records_do_not_wait_for_receipts() {
+    let home = tempdir();
+    let mut cluster = Tunnelled::start(home.path());
+    cluster.depend_on_tunnel(u32::MAX, None);
+    cluster.nodes.run(current(), "append a", "second\n");
+
+    cluster.state.lock().unwrap().holds_receipts = true;
+    cluster.nodes.run(current(), "append a --count 20 --size 100000 --timeout 4s", "");
 }
 
 fn append_beside_a_catch_up(refused: Option<Lane>) {

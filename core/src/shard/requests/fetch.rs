@@ -187,7 +187,7 @@ impl Requests<'_> {
     }
 
     /// Serves the fetches whose turn has come.
-    pub(crate) fn serve_line(&mut self) {
+    pub(crate) fn serve_queue(&mut self) {
         if !self.requests.admission.is_waiting() {
             return;
         }

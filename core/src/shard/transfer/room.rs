@@ -1,6 +1,6 @@
 //! Shares the links to the peers among the logs.
 //!
-//! The host reports each link's *room*: the bytes that its [window](crate::frame::window) takes beyond what is queued.
+//! The host reports each link's *room*: the bytes that may still [wait for its socket](crate::frame::receipt::SentBytes).
 //! Blocks that do not fit stay in their logs, which wait in a [fair queue](crate::fair_queue). No backlog therefore
 //! forms in the link, and a quiet log does not wait for a lagging one. A link without a report has no limit.
 
@@ -57,13 +57,13 @@ impl Peer {
 
 /// A log has left the queue of a link that has room, and must be flushed.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct LinkShare {
     peer: NodeId,
     demand: Demand<Slot>,
     spent_before: u64,
 }
 
-impl Turn {
+impl LinkShare {
     pub(crate) fn slot(&self) -> Slot {
         self.demand.reader
     }
@@ -127,16 +127,16 @@ impl Rooms {
 
     /// Take all turns before any other log is flushed, so that none passes the queue.
     #[inline]
-    pub(crate) fn begin_turn(&mut self) -> Option<Turn> {
+    pub(crate) fn begin_turn(&mut self) -> Option<LinkShare> {
         let (node, peer) = self.peers.iter_mut().find(|(_, peer)| peer.has_turn())?;
         let (demand, slot) = peer.queue.pop(|_, _| true).expect("a log waits");
         peer.waiting.remove(&slot);
         peer.assert_valid();
-        Some(Turn { peer: *node, demand, spent_before: peer.data.spent })
+        Some(LinkShare { peer: *node, demand, spent_before: peer.data.spent })
     }
 
     /// Charges the log for what it has sent.
-    pub(crate) fn end_turn(&mut self, turn: Turn) {
+    pub(crate) fn end_turn(&mut self, turn: LinkShare) {
         let peer = self.peers.get_mut(&turn.peer).expect("a flush removes no peer");
         peer.queue.correct(turn.demand, (peer.data.spent - turn.spent_before) as usize);
     }
