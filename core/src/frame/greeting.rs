@@ -86,4 +86,11 @@ pub struct Refused {
     pub detail: Vec<u8>,
     /// Why: a `RefusedReason`.
     pub reason: u16,
+    /// [`Self::REMOVED_CALLER`], or 0.
+    pub cause: u16,
+}
+
+impl Refused {
+    /// The cause of a denial if the caller is a node that the cluster has removed.
+    pub const REMOVED_CALLER: u16 = 1;
 }

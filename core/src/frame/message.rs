@@ -202,7 +202,7 @@ assert_layout! {
     Welcome: 56 bytes, align 8, version at 48;
     NodeAddress: 24 bytes, align 8, address at 16;
     LogName: 12 bytes, align 4, name at 4;
-    Refused: 12 bytes, align 4, reason at 8;
+    Refused: 12 bytes, align 4, cause at 10;
     Heartbeat: 72 bytes, align 8, doubts_past at 64;
     Beat: 40 bytes, align 8, group at 32;
     HeartbeatAck: 32 bytes, align 8, fragments at 24;

@@ -171,7 +171,16 @@ impl Guard {
                 self.check_handshake(remote, received)
             }
         };
-        checked.map_or_else(|it| self.close(remote.denial.insert(it)), |()| Verdict::Allow)
+        let Err(denial) = checked else {
+            return Verdict::Allow;
+        };
+        let cause = match &remote.credential {
+            Credential::Accepted(node @ Principal::Node(_)) if self.admit(node).is_err() => {
+                Refused::REMOVED_CALLER
+            }
+            _ => 0,
+        };
+        self.refused_with(DENIED.into(), cause, remote.denial.insert(denial))
     }
 
     /// Checks a reply with records. If a right has been revoked since the request, this returns the frame
@@ -193,7 +202,7 @@ impl Guard {
             matches!(principal, Principal::User(it) if self.policy.serial(it) != remote.serial);
         if is_replaced || !needs.chain([Need::Status]).all(|it| self.policy.allows(principal, it)) {
             let (reason, detail) = (RefusedReason::Stopping.code(), "a right was revoked".into());
-            return Err(self.frame(&Refused { detail, reason }));
+            return Err(self.frame(&Refused { detail, reason, cause: 0 }));
         }
         remote.checked_at = self.update_count;
         Ok(())
@@ -347,8 +356,12 @@ impl Guard {
     }
 
     fn refused(&self, reason: u16, detail: &str) -> Verdict {
+        self.refused_with(reason, 0, detail)
+    }
+
+    fn refused_with(&self, reason: u16, cause: u16, detail: &str) -> Verdict {
         let detail = detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)].into();
-        Verdict::Close(self.frame(&Refused { detail, reason }))
+        Verdict::Close(self.frame(&Refused { detail, reason, cause }))
     }
 
     fn frame(&self, body: &impl Body) -> Bytes {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
-use ringwood_core::frame::greeting::{Hello, Welcome};
+use ringwood_core::frame::greeting::{Hello, Refused, Welcome};
 use ringwood_core::frame::header::{ClusterTag, VERSION};
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::refusal::Refusal;
@@ -209,8 +209,17 @@ fn frame(tag: ClusterTag, body: &impl Body) -> Bytes {
     frame.freeze()
 }
 
+/// The denial that a node gets from a cluster which has removed it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct RemovedCaller(String);
+
 fn unexpected(message: Message<'_>) -> ConnectionError {
     match message {
+        Message::Refused(it) if it.cause == Refused::REMOVED_CALLER => {
+            let denial = RemovedCaller(String::from_utf8_lossy(&it.detail).into_owned());
+            ConnectionError::Read(io::Error::new(ErrorKind::PermissionDenied, denial))
+        }
         Message::Refused(it) => ConnectionError::Refused(
             it.reason.to_native(),
             String::from_utf8_lossy(&it.detail).into_owned(),

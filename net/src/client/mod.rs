@@ -34,7 +34,7 @@ mod builder;
 mod calls;
 pub(crate) mod channel;
 mod cluster_status;
-mod connection;
+pub(crate) mod connection;
 mod dial;
 mod driver;
 mod error;

@@ -15,7 +15,6 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ringwood_core::catalog::access::REMOVED;
 use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::{Catalog, FollowError, Lineage, Objection, Outsiders, Verdict};
 use ringwood_core::id::{NodeId, ShardId};
@@ -24,6 +23,7 @@ use tokio::time::sleep;
 
 use super::Control;
 use super::survey::{Target, ask};
+use crate::client::connection::RemovedCaller;
 use crate::client::progress::Links;
 use crate::client::reply::Reply;
 use crate::clock;
@@ -384,7 +384,7 @@ pub(super) fn source_of(address: Option<IpAddr>) -> String {
 
 /// Whether another node has denied a request because its cluster has removed this node.
 pub(super) fn is_removal(error: &io::Error) -> bool {
-    error.kind() == ErrorKind::PermissionDenied && error.to_string().contains(REMOVED)
+    error.get_ref().is_some_and(|cause| cause.is::<RemovedCaller>())
 }
 
 /// A caller's port says nothing, so all messages name only the host.

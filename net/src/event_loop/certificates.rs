@@ -19,7 +19,7 @@ use crate::clock;
 pub(super) fn denial(tag: ClusterTag, cause: &str) -> Bytes {
     let (detail, reason) = (format!("{DENIED_PREFIX}{cause}").into(), DENIED.into());
     let mut frame = BytesMut::new();
-    FrameWriter::new(tag).write(&Refused { detail, reason }, &mut frame);
+    FrameWriter::new(tag).write(&Refused { detail, reason, cause: 0 }, &mut frame);
     frame.freeze()
 }
 

@@ -296,8 +296,11 @@ fn a_refused_connection_reports_the_nodes_message() {
     let mut harness = Harness::new(config(TIMEOUT, 1));
     let (connection, _) = harness.dials.pop_front().unwrap();
     harness.input(Input::Connected { connection });
-    let refused =
-        Refused { detail: b"too many".to_vec(), reason: RefusedReason::Overloaded.code() };
+    let refused = Refused {
+        detail: b"too many".to_vec(),
+        reason: RefusedReason::Overloaded.code(),
+        cause: 0,
+    };
     harness.reply(connection, &refused);
     let fault = LinkFault::Refused {
         reason: Some(RefusedReason::Overloaded),

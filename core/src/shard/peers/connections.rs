@@ -199,7 +199,7 @@ impl Peers<'_> {
         if self.peers.sessions.gate(connection).is_none() {
             return;
         }
-        let body = Refused { reason: reason.code(), detail: detail.as_bytes().to_vec() };
+        let body = Refused { reason: reason.code(), detail: detail.as_bytes().to_vec(), cause: 0 };
         self.cx.reply(connection, &body);
         self.cx.push_in_order(Effect::Close(connection));
         self.detach(connection);

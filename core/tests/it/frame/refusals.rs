@@ -213,7 +213,7 @@ fn every_payload_size_up_to_two_alignments_reads_back() {
 #[test]
 fn every_body_size_up_to_the_largest_reads_back() {
     for size in (0..=65).chain(DETAIL_SIZE_MAX - 17..=DETAIL_SIZE_MAX) {
-        let refused = Refused { detail: filled(size), reason: 1 };
+        let refused = Refused { detail: filled(size), reason: 1, cause: 0 };
         let mut assembler = assembler();
         assembler.push(frame(&refused, &[]).bytes);
         let Ok(Message::Refused(body)) = assembler.next().unwrap().unwrap().message() else {
@@ -231,7 +231,7 @@ fn every_body_size_up_to_the_largest_reads_back() {
 #[should_panic(expected = "refused has")]
 fn a_body_too_large_for_its_kind_is_not_written() {
     let detail = filled(DETAIL_SIZE_MAX + 17);
-    frame(&Refused { detail, reason: 1 }, &[]);
+    frame(&Refused { detail, reason: 1, cause: 0 }, &[]);
 }
 
 #[test]

@@ -90,6 +90,7 @@ fn greetings() -> Vec<Sample> {
     let refused = Refused {
         reason: RefusedReason::WrongCluster.code(),
         detail: b"this is cluster dev".to_vec(),
+        cause: 0,
     };
     vec![frame(&hello(), &[]), frame(&welcome, &[]), frame(&refused, &[])]
 }

@@ -197,7 +197,8 @@ async fn accept(broker: &Broker, mut stream: TcpStream, mut login: Login<'_>) ->
 /// Tells a client of Ringwood's own protocol why it gets no further.
 fn wrong_port(broker: &Broker) -> Bytes {
     let detail = "this is the port for Kafka clients, not the node's own, which is 7401 by default";
-    let refused = Refused { detail: detail.into(), reason: RefusedReason::UnexpectedKind.code() };
+    let refused =
+        Refused { detail: detail.into(), reason: RefusedReason::UnexpectedKind.code(), cause: 0 };
     let mut frame = BytesMut::new();
     let tag = ClusterTag::of(broker.cluster.client().cluster().id);
     FrameWriter::new(tag).write(&refused, &mut frame);
