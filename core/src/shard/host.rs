@@ -44,10 +44,13 @@ pub enum Event<'a> {
     Learn(v2::ClusterState),
     /// The node has read the catalog to its end. Retention needs the settings of this revision.
     CatalogRead(u64),
-    /// The node's latest agreement on the time. It is due with each `Input::Date`, and before `CatalogRead`.
-    Agreement(Agreement),
+    /// The node's wall clock, and its [bounds](crate::clocks::NodeTime::bounds) at that moment. The event is due with
+    /// each `Input::Date`, and before `CatalogRead`.
+    Time(u64, Option<TimeBounds>),
     /// Due at least once a second while clients refuse the node's certificate. The shard hands over its logs.
     CertificateExpired,
+    /// The node will stop, and may serve its clients a little longer. The shard hands over its logs, and takes none back.
+    HandOver,
     /// A peer's frame is arriving over a slow link.
     SlowFrame,
     /// The bytes that a peer's data or bulk lane takes beyond the frames of earlier turns. It counts for each turn
@@ -179,8 +182,9 @@ impl Shard {
             }
             Event::Learn(state) => self.peers().learn(state),
             Event::CatalogRead(revision) => self.confirm_settings(revision),
-            Event::Agreement(agreement) => self.cx.set_agreement(agreement),
-            Event::CertificateExpired if !self.is_open() => {}
+            Event::Time(own, bounds) => self.cx.set_node_time(own, bounds),
+            Event::CertificateExpired | Event::HandOver if !self.is_open() => {}
+            Event::HandOver => self.begin_hand_over(),
             Event::CertificateExpired => self.peers().report_expired_certificate(),
             Event::Rebalance => {
                 self.replication.balancer.force(self.cx.now);

@@ -21,6 +21,12 @@ impl Shard {
 }
 
 impl<'a> Query<'a> {
+    /// Whether a transfer of leadership from this shard is under way.
+    #[must_use]
+    pub fn is_handing_over(self) -> bool {
+        self.0.replicas.groups.iter().any(|group| group.is_transferring())
+    }
+
     /// Whether this shard keeps a replica of the log.
     pub fn has_replica(self, group: GroupId) -> bool {
         self.0.replicas.groups.find(group).is_some()

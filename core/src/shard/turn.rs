@@ -143,6 +143,16 @@ impl Shard {
         let announced = self.peers.cluster_state().access_revision;
         if let Some(aged) = self.requests().maybe_retain(announced) {
             self.peers().report_clocks(aged);
+            if self.replication.declines_leadership {
+                self.peers().decline_leadership();
+            }
+        }
+    }
+
+    pub(super) fn begin_hand_over(&mut self) {
+        if !std::mem::replace(&mut self.replication.declines_leadership, true) {
+            self.peers().decline_leadership();
+            self.replication().hand_over_all();
         }
     }
 

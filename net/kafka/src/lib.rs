@@ -85,7 +85,7 @@ impl std::panic::UnwindSafe for ListenerBuilder {}
 impl std::panic::RefUnwindSafe for ListenerBuilder {}
 
 /// A running listener. Dropping it answers the requests that it has accepted, which can block for five seconds,
-/// and closes its connections. Drop it before its node.
+/// and closes its connections. To stop its node, call [`Node::hand_over`], drop the listener, and then stop the node.
 #[derive(Debug)]
 pub struct Listener {
     advertised: String,

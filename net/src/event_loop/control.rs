@@ -55,6 +55,8 @@ pub(crate) enum Command {
     Elections(UnboundedSender<Vec<Election>>),
     Timings(UnboundedSender<Timings>),
     Rebalance,
+    /// See [`Event::HandOver`]. The reply says whether the shard is still handing over a log.
+    HandOver(UnboundedSender<bool>),
     /// Drops the sender, and blocks until the receiver is disconnected.
     Pause(Sender<()>, Receiver<()>),
     Tiers(UnboundedSender<Vec<Tier>>),
@@ -248,6 +250,10 @@ impl EventLoop {
                 }
                 Command::Timings(reply) => _ = reply.send(self.shard.query().timings()),
                 Command::Rebalance => self.tell(now, Event::Rebalance),
+                Command::HandOver(reply) => {
+                    self.tell(now, Event::HandOver);
+                    let _ = reply.send(self.shard.query().is_handing_over());
+                }
                 Command::Pause(running, resumed) => {
                     drop(running);
                     let _ = resumed.recv();

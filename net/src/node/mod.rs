@@ -273,6 +273,14 @@ impl Node {
         self.threads.stop()
     }
 
+    /// Hands the logs that this node leads to other nodes, and takes none back. Call it before you stop a Kafka listener
+    /// and then the node, so that no partition waits for the listener's last clients. It takes at most two seconds, and
+    /// needs tokio's timers.
+    pub async fn hand_over(&self) {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        let _ = tokio::time::timeout(TIMEOUT, self.threads.shards.hand_over_logs()).await;
+    }
+
     /// Starts to [stop](Self::stop) the node, from any task or thread. It does not wait for the shards.
     pub fn begin_stop(&self) {
         drop(lock(&self.gossip).take());

@@ -256,6 +256,14 @@ impl Shards {
         all
     }
 
+    /// Makes the shards hand over their logs, and waits until no transfer is under way.
+    pub(crate) async fn hand_over_logs(&self) {
+        const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+        while self.collect(Command::HandOver).await.contains(&true) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
     /// Balances the leaders of this node's logs at once.
     pub(crate) fn rebalance(&self) {
         self.command_all(|| Command::Rebalance);

@@ -357,7 +357,10 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
     logging::log_notices(&node);
     notify_supervisor(NotifyState::Stopping);
     drop(http);
-    // The listener first answers what it has accepted.
+    // The listener first answers what it has accepted, which a single client can delay.
+    if kafka.is_some() {
+        node.hand_over().await;
+    }
     let _ = tokio::task::spawn_blocking(|| drop(kafka)).await;
     if let Some(reason) = node.exclusion() {
         return Err(refusal::refused(reason));

@@ -29,6 +29,11 @@ impl Peers<'_> {
             self.cx.notice(text.into());
         }
         self.peers.note_expired_certificate(now, me);
+        self.decline_leadership();
+    }
+
+    /// Tells the peers that new clients cannot connect to this node, so that they hand it no log.
+    pub(crate) fn decline_leadership(&mut self) {
         let message = v2::Message::CertificateExpired(CertificateExpired::default());
         let frame = self.cx.encoder.frame_v2(&message);
         for peer in self.peers.nodes.iter().filter(|it| self.peers.speaks_v5(**it)) {

@@ -21,7 +21,8 @@ impl Replication<'_> {
     /// Needs no timer: a leader has a turn for every heartbeat.
     pub(crate) fn balance_leaders(&mut self) {
         let now = self.cx.now;
-        let is_drained = !may_lead(&self.cx.topology, self.cx.config.me);
+        let is_drained =
+            self.replication.declines_leadership || !may_lead(&self.cx.topology, self.cx.config.me);
         let is_full = self.must_hand_over();
         let is_leaving = is_drained || is_full || self.is_overrun();
         // A version 1 peer would never give a log back.

@@ -38,6 +38,8 @@ use takeover::Takeovers;
 pub(super) struct ReplicationState {
     pub(super) balancer: Balancer,
     space_queue: SpaceQueue,
+    /// See [`Event::HandOver`](crate::shard::Event::HandOver).
+    pub(super) declines_leadership: bool,
     stall: Stall,
     links: links::LinkWatch,
     full: full::FullWatch,
@@ -54,6 +56,7 @@ impl ReplicationState {
         Self {
             balancer,
             space_queue: SpaceQueue::default(),
+            declines_leadership: false,
             stall: Stall::new(now),
             links: links::LinkWatch::default(),
             full: full::FullWatch::default(),

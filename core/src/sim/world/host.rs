@@ -32,10 +32,12 @@ impl World<'_> {
             | Event::LinkRoom(..)
             | Event::Import(..) => None,
             Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
-            Event::Agreement(_) => Some("`pass_agreement` passes it, without counting a step"),
+            Event::Time(..) => Some("`pass_time` passes it, without counting a step"),
             Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
             Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
-            Event::CertificateExpired | Event::Rebalance => Some("it only hands leadership over"),
+            Event::CertificateExpired | Event::HandOver | Event::Rebalance => {
+                Some("it only hands leadership over")
+            }
             Event::CannotShare => Some("it only selects copying, which a quarter of the seeds use"),
             Event::Expanded(..) => Some("no client stores Kafka batches"),
             Event::OffersFileChecks | Event::FilesChecked(_) => {

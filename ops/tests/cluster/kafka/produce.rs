@@ -272,6 +272,24 @@ fn a_node_that_is_asked_to_stop_answers_every_batch_that_it_stores() {
 }
 
 #[test]
+fn a_node_that_stops_leads_no_partition_once_its_port_is_closed() {
+    let mut brokers = Brokers::start(3, "");
+    let mut raw = brokers.connect("n1");
+    raw.create("t", 1, 3, &[]);
+    eventually("n1 leads", || brokers.fleet.succeeds("leader transfer t-0 n1 --yes"));
+    // The node owes a reply that waits behind a fetch, and so stops only after seconds.
+    raw.send(12, &fetch("t", &[0], 100).with_min_bytes(1 << 30).with_max_wait_ms(600_000));
+    raw.send(9, &produce("t", 0, record("first")));
+    brokers.fleet.await_records("t-0", "first\n");
+
+    brokers.fleet.signal("n1", Signal::TERM);
+    let address = &brokers.addresses["n1"];
+    eventually("the port is closed", || std::net::TcpStream::connect(address).is_err());
+    assert_ne!(brokers.fleet.leader_of("t-0"), "n1");
+    assert!(brokers.fleet.running.remove("n1").unwrap().0.wait().unwrap().success());
+}
+
+#[test]
 fn a_stop_waits_for_a_producer_whose_reply_is_behind_a_slow_transfer() {
     let mut brokers = Brokers::start(1, "");
     let mut raw = Raw::connect_with_small_buffers(&brokers.addresses["n1"]);
