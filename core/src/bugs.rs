@@ -241,7 +241,7 @@ UncommittedFenceIgnored,
     CacheServesTrimmed,
     /// Once a log's slabs are reused, a lookup finds the blocks of the next log.
     CacheServesOtherLog,
-    /// A Kafka batch counts as a retry by its sequence and its number of records alone.
+    /// A Kafka batch counts as a retry although the transaction of the stored batch has ended.
     ReusedSequenceAcknowledged,
     /// A listener forwards a batch whose producer has left.
     AbandonedBatchForwarded,

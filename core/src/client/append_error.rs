@@ -59,7 +59,7 @@ pub enum AppendError {
     /// The log has as many open transactions as it may.
     #[doc(hidden)]
     TooManyTransactions,
-    /// A Kafka batch with other bytes is committed under the sequence. It may still have the same records.
+    /// The Kafka batch is a retry: an attempt with other bytes is committed under its sequence.
     #[doc(hidden)]
     OtherBytes {
         /// The offset of that batch.

@@ -15,15 +15,14 @@
 //! An event can skip states to the right. The client ends an append that it would have to send beyond its reach. An
 //! attempt that is already in flight runs its course, so the appends behind it are not disturbed.
 //!
-//! [`Presence`] gives a batch its first reach. [`ReplyOrder`] and [`compare_records`] decide whether a batch may be
-//! acknowledged, and [`RefusedReuse`] whether a transaction may use a sequence again.
+//! [`Presence`] gives a batch its first reach. [`ReplyOrder`] decides whether a batch may be acknowledged, and
+//! [`RefusedReuse`] whether a transaction may use a sequence again.
 
 mod presence;
 
 use std::ops::Range;
 
 pub use self::presence::{Admission, Margins, OwnLeadership, Presence};
-use super::{Message, StoredMessage};
 use crate::bugs::{self, Bug};
 use crate::id::{GroupId, Nanos, Term};
 
@@ -219,39 +218,6 @@ impl RefusedReuse {
     pub fn reusable_offset_max(self, sequence: u64) -> Option<u64> {
         if sequence == self.sequence { self.end.checked_sub(1) } else { None }
     }
-}
-
-/// How a batch relates to the records that are stored under its sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
-    /// The batch is a retry. Only its timestamps or its compression differ.
-    Same,
-    /// The producer has used the sequence again, for other records.
-    Different,
-    /// Retention or compaction has removed all of the stored records.
-    Removed,
-}
-
-/// Compares a batch with what is left of the one at `first_offset`. `stored` may hold other offsets too.
-#[must_use]
-pub fn compare_records(
-    sent: &[Message],
-    first_offset: u64,
-    stored: &[StoredMessage],
-) -> Comparison {
-    let mut comparison = Comparison::Removed;
-    for StoredMessage { offset, message, .. } in stored {
-        let position = offset.checked_sub(first_offset);
-        let Some(sent) = position.and_then(|position| sent.get(position as usize)) else {
-            continue;
-        };
-        if sent.key != message.key || sent.value != message.value || sent.headers != message.headers
-        {
-            return Comparison::Different;
-        }
-        comparison = Comparison::Same;
-    }
-    comparison
 }
 
 #[cfg(test)]

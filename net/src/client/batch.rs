@@ -73,13 +73,6 @@ impl Batch {
         self
     }
 
-    /// The payload of an [`encoded`](Self::encoded) batch.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn payload(&self) -> Option<Bytes> {
-        self.kafka.as_ref().map(|(payload, _)| payload.clone())
-    }
-
     /// Commits only if the first record gets this offset.
     pub fn if_end(mut self, offset: u64) -> Self {
         self.options.conditions.if_end = Some(offset);

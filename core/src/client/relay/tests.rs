@@ -58,29 +58,6 @@ fn a_refusal_permits_only_its_own_sequence_and_only_in_place_of_an_older_batch()
 }
 
 #[test]
-fn a_retry_may_differ_only_in_its_timestamps() {
-    let message = |value: &'static str| Message {
-        key: Some("k".into()),
-        headers: vec![("h".into(), None)],
-        ..Message::new(value)
-    };
-    let stored = |offset, message| StoredMessage { offset, term: 1, message };
-    let sent = [message("a"), message("b")];
-    for (found, expected) in [
-        (stored(11, Message { timestamp: Some(5), ..message("b") }), Comparison::Same),
-        (stored(11, message("a")), Comparison::Different),
-        (stored(11, Message { key: None, ..message("b") }), Comparison::Different),
-        (stored(11, Message { headers: Vec::new(), ..message("b") }), Comparison::Different),
-    ] {
-        // Compaction may have removed the first record.
-        assert_eq!(compare_records(&sent, 10, std::slice::from_ref(&found)), expected);
-        assert_eq!(compare_records(&sent, 10, &[stored(10, message("a")), found]), expected);
-    }
-    let neighbours = [stored(9, message("a")), stored(12, message("b"))];
-    assert_eq!(compare_records(&sent, 10, &neighbours), Comparison::Removed);
-}
-
-#[test]
 fn only_a_wake_up_later_than_the_shortest_timeout_ends_a_pause() {
     let mut watch = PauseWatch::new(ms(5_000));
     assert_eq!(watch.deadline(), ms(5_250));

@@ -77,7 +77,7 @@ codes! {
         /// Any other number asks for the stub.
         Continue = 74 "continue",
         /// Only beside the outcome `Committed`: the Kafka batch at the reply's offset has this sequence, but
-        /// other bytes. Releases before 0.1.7 ignore it.
+        /// other bytes.
         OtherBytes = 75 "other_bytes",
     }
 }

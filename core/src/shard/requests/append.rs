@@ -230,7 +230,7 @@ impl Requests<'_> {
             verdict = Verdict::Accept;
         }
 
-        // Another append of the producer may have followed since the listener compared the records.
+        // Another append of the producer may have followed since the refusal that permits the reuse.
         if let Verdict::Duplicate { first_offset, .. } = verdict
             && conditions.reuses.is_some_and(|offset_max| first_offset.0 <= offset_max)
             && group.producers().newest_append(producer).is_some_and(|(_, it)| it == first_offset)

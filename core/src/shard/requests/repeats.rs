@@ -1,15 +1,14 @@
 //! Answers an append whose sequence is already stored.
 //!
-//! A Kafka producer can use a sequence again for other records: librdkafka does after an abort, and kafkajs after
-//! a failure. Its real retry can also have other bytes, because it is stamped or compressed again. So:
+//! As in Kafka, the sequence identifies a batch: a retry can have other bytes, because it is stamped, compressed or
+//! encrypted again. There is one exception, because librdkafka uses a sequence again after an abort.
 //!
-//! | the stored batch                                | the answer                                    |
-//! | ----------------------------------------------- | --------------------------------------------- |
-//! | precedes the producer's open transaction        | refused: no batch joins a later transaction   |
-//! | has the same bytes                              | its offset                                    |
-//! | has other bytes                                 | its offset, and the listener compares records |
+//! | the stored batch                     | the answer                                  |
+//! | ------------------------------------ | ------------------------------------------- |
+//! | belongs to a transaction that ended  | refused: no batch joins a later transaction |
+//! | any other                            | its offset                                  |
 //!
-//! If the records differ, the listener may send the batch again as one that [reuses](Conditions::reuses) the sequence.
+//! After the refusal, the listener may send the batch again as one that [reuses](Conditions::reuses) the sequence.
 //!
 //! All of this is in the producer table, so it outlasts restarts, elections and snapshots.
 
@@ -41,7 +40,11 @@ impl Requests<'_> {
             return self.on_retry(slot, ack);
         }
         let open = group.producers().state().transactions.of(header.producer.0);
-        let reply = if open.is_some_and(|open| ack.offset.0 < open.first_offset) {
+        let has_ended = match open {
+            Some(open) => ack.offset.0 < open.first_offset,
+            None => conditions.is_transactional,
+        };
+        let reply = if has_ended {
             let reason = self.transaction_conflict(slot, header, conditions);
             Confirmed::Refusal(reason.unwrap_or(Reason::SequenceConflict))
         } else if has_same_bytes {
@@ -49,7 +52,7 @@ impl Requests<'_> {
         } else if ack.index <= group.raft().commit() {
             Confirmed::OtherBytes
         } else {
-            // The listener can only compare committed records.
+            // The listener can read only a committed batch's timestamp.
             return Err(AppendRefusal::uncommitted());
         };
         // A deposed leader does not know that the producer has begun another transaction.
@@ -68,7 +71,7 @@ impl Requests<'_> {
         Ok(())
     }
 
-    /// The outcome is `Committed`, because a listener of an earlier release must still recognise its retries.
+    /// The reason tells the listener that the stored batch may have another timestamp than this attempt.
     pub(super) fn reply_other_bytes(&mut self, slot: Slot, ack: Ack) {
         let raft = self.replicas.groups[slot].raft();
         assert!(ack.index <= raft.commit(), "the stored batch is committed");

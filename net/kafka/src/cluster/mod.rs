@@ -77,7 +77,6 @@ pub(crate) struct Cluster {
     counters: Arc<Counters>,
     survey: Survey,
     tails: Rc<Tails>,
-    comparisons: tokio::sync::Mutex<()>,
     refresh_failed_at: Cell<Option<Instant>>,
     deletions_seen: Cell<u64>,
 }
@@ -97,7 +96,6 @@ impl Cluster {
             client,
             counters,
             survey: Survey::default(),
-            comparisons: tokio::sync::Mutex::default(),
             refresh_failed_at: Cell::new(None),
             deletions_seen: Cell::new(0),
         }

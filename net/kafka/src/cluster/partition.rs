@@ -1,6 +1,5 @@
 //! What the listener asks of a partition's log: its bounds, a read, an append and a transaction step.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use ringwood_core::client::Isolation;
@@ -100,32 +99,6 @@ impl<'a> Partition<'a> {
         let read = self.client.read_page(self.log, self.id, ReadRequest::new(offset, 1));
         let (records, _) = read.await?.decode::<StoredMessage>()?;
         Ok(records.first().and_then(|it| it.message.timestamp))
-    }
-
-    /// The records at these committed offsets that retention and compaction have left.
-    pub(crate) async fn messages(
-        self,
-        offsets: Range<u64>,
-    ) -> Result<Vec<StoredMessage>, FetchError> {
-        let mut messages = Vec::new();
-        let mut from = offsets.start;
-        while from < offsets.end {
-            let next =
-                match self.client.read_page(self.log, self.id, ReadRequest::new(from, 1)).await {
-                    Err(FetchError::Trimmed { first_offset }) => first_offset,
-                    page => {
-                        let (found, next) = page?.decode::<StoredMessage>()?;
-                        messages
-                            .extend(found.into_iter().filter(|it| offsets.contains(&it.offset)));
-                        next
-                    }
-                };
-            if next <= from {
-                return Err(FetchError::Unavailable);
-            }
-            from = next;
-        }
-        Ok(messages)
     }
 
     /// Returns the new start.

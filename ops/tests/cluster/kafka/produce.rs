@@ -203,34 +203,31 @@ fn a_partition_that_awaits_its_restore_refuses_batches_without_waiting() {
 }
 
 #[test]
-fn only_a_batch_with_the_same_records_counts_as_a_retry() {
-    let http = unused_address();
-    let brokers = Brokers::start(1, &format!("--http {http}"));
+fn a_batch_with_a_stored_sequence_gets_the_answer_of_its_first_attempt() {
+    let brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
     raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
-    let mut send = |topic: &str, record: &Record| {
-        let reply = raw.produce(topic, 0, record.clone());
-        Code::try_from_code(reply.error_code).map_or(Ok(reply.base_offset), Err)
+    let mut send = |topic: &str, record: Record| {
+        // Each attempt is stamped with another millisecond.
+        std::thread::sleep(std::time::Duration::from_millis(2));
+        let reply = raw.produce(topic, 0, record);
+        assert_eq!(reply.error_code, 0);
+        (reply.base_offset, reply.log_append_time_ms)
     };
-    let restamped = Record { timestamp: 2000, ..sequenced(1) };
-    let other = Record { value: Some("other".into()), ..sequenced(1) };
-    let not_newest = Record { value: Some("other".into()), ..sequenced(0) };
+    let encrypted = |sequence| Record { value: Some("new nonce".into()), ..sequenced(sequence) };
     for topic in ["t", "stamped"] {
-        let batches = [&sequenced(0), &sequenced(1), &sequenced(1), &restamped];
-        assert_eq!(batches.map(|it| send(topic, it)), [Ok(0), Ok(1), Ok(1), Ok(1)]);
-        // As kafkajs does after a failure, the producer uses its last sequence again, and continues.
-        let batches = [&not_newest, &other, &other, &sequenced(2)];
-        let expected = [Err(Code::OutOfOrderSequenceNumber), Ok(2), Ok(2), Ok(3)];
-        assert_eq!(batches.map(|it| send(topic, it)), expected);
-        assert_eq!(brokers.fleet.run(&format!("read {topic}-0")), "0\n1\nother\n2\n");
-        brokers.fleet.run(&format!("log trim {topic}-0 --before 4 --yes"));
+        let first = [0, 1].map(|sequence| send(topic, sequenced(sequence)));
+        assert_eq!(first[1].1 > 0, topic == "stamped");
+        assert_eq!(send(topic, sequenced(1)), first[1]);
+        assert_eq!(send(topic, Record { timestamp: 2000, ..sequenced(1) }), first[1]);
+        assert_eq!([0, 1].map(|sequence| send(topic, encrypted(sequence))), first);
+        assert_eq!(brokers.fleet.run(&format!("read {topic}-0")), "0\n1\n");
+
+        brokers.fleet.run(&format!("log trim {topic}-0 --before 2 --yes"));
+        assert_eq!(send(topic, encrypted(1)).0, 1);
+        assert_eq!(send(topic, sequenced(2)).0, 2);
     }
-    assert_eq!(scrape(&http)["kafka_reused_sequences_total"], 4.0);
-    // No record is left to compare.
-    let other = Record { value: Some("other".into()), ..sequenced(2) };
-    assert_eq!([&sequenced(2), &other].map(|it| send("t", it)), [Ok(3), Ok(4)]);
-    assert_eq!(send("stamped", &sequenced(2)), Ok(3));
 }
 
 #[test]

@@ -209,7 +209,7 @@ impl<'a> Producer<'a> {
         let mix = &world.mix;
         let knows_sequence = !mix.disaster && !mix.recreations && mix.upgrade.is_none();
         if knows_sequence && transaction.is_some() && first_sequence % 16 == 0 {
-            self.reuse_sequence(request.clone(), version, first_sequence, batch.records.len());
+            self.retry_changed(request.clone(), version, first_sequence, batch.records.len());
         }
         if self.uses_890 {
             self.late = Some(request);
@@ -217,8 +217,9 @@ impl<'a> Producer<'a> {
         Ok(batch)
     }
 
-    /// Sends other records in place of those of an acknowledged request of the open transaction.
-    fn reuse_sequence(&self, mut request: ProduceRequest, version: i16, first: i32, count: usize) {
+    /// Sends an acknowledged request of the open transaction again with other bytes, as a proxy that encrypts does.
+    /// The readers fail if those are stored.
+    fn retry_changed(&self, mut request: ProduceRequest, version: i16, first: i32, count: usize) {
         let records = (0..count as i32).map(|at| kafka_protocol::records::Record {
             transactional: true,
             producer_id: self.id,
@@ -233,7 +234,8 @@ impl<'a> Producer<'a> {
         let mut other = Connection::new(self.world, count);
         let reply =
             other.call(version, &request, |it| it.responses[0].partition_responses[0].error_code);
-        assert!(!matches!(reply, Ok(Ok(_))), "other records are acknowledged as a retry");
+        let is_refused = matches!(reply, Ok(Err(Code::UnknownProducerId)));
+        assert!(!is_refused, "a retry is refused because of its bytes");
     }
 
     fn send_offset(&mut self, offset: i64) -> Result<(), Restart> {

@@ -27,7 +27,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use self::check::check;
-use self::commit::{Append, Failure, Target};
+use self::commit::{Failure, Stored, Target};
 use self::gaps::Gaps;
 use self::stream::{Destination, STREAM_SIZE, Stream, StreamId, error_of};
 use crate::APPEND_TIMEOUT;
@@ -82,11 +82,10 @@ struct InFlight {
     /// For an idempotent producer: its stream, and the batch's full sequence.
     sequenced: Option<(Rc<Stream>, u64)>,
     count: u64,
-    append_time: Option<i64>,
     is_transactional: bool,
     /// The batch belongs to a transaction whose sequences start at 0.
     must_start_at_0: bool,
-    commit: Either<Append, JoinHandle<Result<u64, Failure>>>,
+    commit: Either<PendingBatch, JoinHandle<Result<Stored, Failure>>>,
 }
 
 /// A batch of a request.
@@ -305,17 +304,12 @@ impl<'a, O: Origin> Producer<'a, O> {
                 append = append.reusing(offset_max);
             }
         }
-        let mut copy = None;
-        if position.is_some() && append.payload().is_some() {
-            copy = Some(append.clone());
-        }
-        let append = Append { pending: partition.append(append).await, batch: copy };
+        let append = partition.append(append).await;
         let target = Target {
             log,
             group,
             sender: relay.sender,
-            has_append_times: rules.has_append_times,
-            may_reuse_sequence: !is_transactional && level >= Level::V6,
+            append_time: rules.has_append_times.then_some(now),
         };
         let commit = match size <= covered_size {
             true => Either::Left(append),
@@ -333,7 +327,6 @@ impl<'a, O: Origin> Producer<'a, O> {
             relay,
             sequenced: stream.zip(position).map(|((stream, _), it)| (stream, it.sequence)),
             count: batch.count().into(),
-            append_time: rules.has_append_times.then_some(now),
             is_transactional,
             must_start_at_0,
             commit,
@@ -381,7 +374,7 @@ impl InFlight {
             }
         };
         let result = match result {
-            Ok(offset) => Ok(offset),
+            Ok(stored) => Ok(stored),
             // With this code, clients abort and start a new epoch. A gap would be fatal to librdkafka.
             Err(Failure::Append(error @ AppendError::SequenceConflict))
                 if self.is_transactional =>
@@ -400,11 +393,11 @@ impl InFlight {
             }
             Err(failure) => Err(explain(failure, cluster.is_leaderless(&self.target.log))),
         };
-        let offset = match (result, &self.sequenced) {
+        let Stored { offset, append_time } = match (result, &self.sequenced) {
             (result, None) => result?,
-            (Ok(offset), Some((stream, sequence))) => {
+            (Ok(stored), Some((stream, sequence))) => {
                 stream.on_success(*sequence);
-                offset
+                stored
             }
             (Err(error), Some((stream, sequence))) => {
                 let has_peers = cluster.topology().nodes.len() > 1;
@@ -417,7 +410,7 @@ impl InFlight {
             cluster.start_offset(&self.target.log, self.target.group, offset + self.count).await;
         let mut it = PartitionProduceResponse::default();
         it.base_offset = offset.cast_signed();
-        it.log_append_time_ms = self.append_time.unwrap_or(-1);
+        it.log_append_time_ms = append_time.unwrap_or(-1);
         it.log_start_offset = start.map_or(-1, u64::cast_signed);
         Ok(it)
     }

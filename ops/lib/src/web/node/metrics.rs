@@ -384,7 +384,7 @@ impl Scrape {
         out.counter("kafka_stalled_offsets", "Connections that were closed because a transaction's offsets did not arrive.", count)?;
         out.counter("kafka_abandoned_batches", "Batches that were not forwarded or not sent again, because their producer had left or was told of a failure.", kafka.abandoned_batches.load(Ordering::Relaxed))?;
         out.counter("kafka_producer_probes", "Checks that a producer is still connected, before its batch is forwarded.", kafka.producer_probes.load(Ordering::Relaxed))?;
-        out.counter("kafka_reused_sequences", "Batches whose sequence was already stored with other records, or in an earlier transaction.", kafka.reused_sequences.load(Ordering::Relaxed))?;
+        out.counter("kafka_reused_sequences", "Batches that were refused because their sequence was stored with another record count, or in an earlier transaction.", kafka.reused_sequences.load(Ordering::Relaxed))?;
         out.counter("kafka_added_partitions", "Partitions that the listener has added to transactions for Produce requests.", kafka.added_partitions.load(Ordering::Relaxed))?;
         out.counter("kafka_relayed_requests", "Requests that were passed to a coordinator whose node lacks their listener.", kafka.relayed.load(Ordering::Relaxed))?;
         out.gauge("kafka_cut_off", "1 while the listener answers no request, because its node reaches no majority.", u64::from(kafka.is_cut_off.load(Ordering::Relaxed)))?;

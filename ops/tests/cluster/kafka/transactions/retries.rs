@@ -11,9 +11,10 @@ fn a_sequence_that_is_reused_after_an_abort_is_refused_also_after_a_restart() {
     let mut brokers = start();
     let mut producer = Producer::new(&brokers, "x", LONG_TIMEOUT_MS);
     producer.add(&brokers);
-    for (value, expected) in [("a", Ok(())), ("a", Ok(())), ("b", Err(Code::UnknownProducerId))] {
+    // Within its transaction, the sequence marks a retry.
+    for value in ["a", "a", "b"] {
         producer.sequence = 0;
-        assert_eq!(producer.send(&brokers, value), expected, "{value}");
+        assert_eq!(producer.send(&brokers, value), Ok(()), "{value}");
     }
     producer.end(&brokers, false).unwrap();
 

@@ -54,10 +54,6 @@ impl Produce {
         self.sequence..self.sequence + self.values.len() as u64
     }
 
-    pub(super) fn messages(&self) -> Vec<Message> {
-        Vec::from_iter(self.values.iter().map(|value| Message::new(value.encode())))
-    }
-
     pub(super) fn records(&self) -> Records {
         let count = self.values.len() as u32;
         let attributes = if self.epoch.is_some() { TRANSACTIONAL } else { 0 };

@@ -1,8 +1,7 @@
 //! A Kafka listener without I/O: it applies the rules of `client::relay` as the real one does.
 
 use ringwood_core::client::relay::{
-    Admission, Comparison, Margins, OwnLeadership, Reach, RefusedReuse, Relay, SenderEvent,
-    compare_records,
+    Admission, Margins, OwnLeadership, Reach, RefusedReuse, Relay, SenderEvent,
 };
 use ringwood_core::client::{AppendError, Options, Sequencing};
 use ringwood_core::frame::v2::append::Operation;
@@ -164,19 +163,9 @@ impl World {
             }
             None => return,
             Some(Ok(_)) => Reply::Stored,
-            Some(Err(AppendError::OtherBytes { offset })) => {
-                if self.log.len() <= offset as usize {
-                    return;
-                }
-                self.counts.comparisons += 1;
-                match compare_records(
-                    &oldest.request.messages(),
-                    offset,
-                    &self.log[offset as usize..],
-                ) {
-                    Comparison::Same => Reply::Stored,
-                    Comparison::Different | Comparison::Removed => Reply::Refused,
-                }
+            Some(Err(AppendError::OtherBytes { .. })) => {
+                self.counts.changed_retries += 1;
+                Reply::Stored
             }
             Some(Err(AppendError::Abandoned { .. })) => {
                 self.counts.abandoned += 1;

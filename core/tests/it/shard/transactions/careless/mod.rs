@@ -28,7 +28,7 @@ const TURN_COUNT: usize = 10_000;
 struct Counts {
     probes: u32,
     abandoned: u32,
-    comparisons: u32,
+    changed_retries: u32,
     conflicts: u32,
     /// The commits that followed a refusal in the same epoch.
     reused: u32,
@@ -182,11 +182,14 @@ impl World {
         Ok(())
     }
 
-    /// Without a new epoch, a late request can add its records to the end of a later transaction, as in Kafka.
+    /// Without a new epoch, a late request can join a later transaction, as in Kafka. If it arrives first, the batch
+    /// with the same sequence counts as its retry.
     fn check_whole(&self, Committed { values, offsets }: &Committed) -> Result<(), String> {
         let stored = &self.log[offsets.start as usize..offsets.end as usize];
         let stored = Self::values(values[0].producer, stored);
-        if stored.starts_with(values) {
+        let is_late = |stored: &Value| stored.number < values[0].number;
+        let fills = |(stored, value): (&Value, &Value)| stored == value || is_late(stored);
+        if stored.len() >= values.len() && stored.iter().zip(values).all(fills) {
             return Ok(());
         }
         Err(format!("torn transaction: {values:?} is stored as {stored:?} in {offsets:?}"))
@@ -232,7 +235,7 @@ fn committed_transactions_are_whole_and_acknowledged_records_in_order() {
     assert!(
         is_exercised(|run| run.probes)
             && is_exercised(|run| run.abandoned)
-            && is_exercised(|run| run.comparisons)
+            && is_exercised(|run| run.changed_retries)
             && is_exercised(|run| run.conflicts)
             && is_exercised(|run| run.reused)
             && is_exercised(|run| run.committed),
