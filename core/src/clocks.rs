@@ -1,14 +1,23 @@
-//! The time according to a majority of a log's replicas, so that no single clock makes anything expire.
+//! What the clocks of a cluster show of the present time, so that no single clock deletes data or admits a client.
 //!
-//! A date that replicas share is stored as [`Dates::latest`], and later compared with [`Dates::earliest`].
-//! While a majority of the clocks is right, the true time is between the two, so no age is overstated.
+//! [`Clocks`] holds the peers' reports, and [`NodeTime`] all that a node knows. Both answer with [`TimeBounds`]:
 //!
-//! Whatever a node decides alone goes by its [`Agreement`] with the peers that it hears: certificates, tokens,
-//! and the dates of a log with one replica.
+//! | decision | goes by |
+//! | --- | --- |
+//! | the date that is stored with data | [`TimeBounds::latest`] |
+//! | whether data has expired | [`TimeBounds::earliest`] |
+//! | whether a token or a user's certificate has expired | [`TimeBounds::latest`] |
+//! | whether a node's certificate is valid | [`NodeTime::times_for_peers`] |
+//! | a timestamp | [`TimeBounds::nearest`] |
+//!
+//! While a majority of the clocks is right, the true time is within the bounds, so no age is overstated. Each bound
+//! is the time of the node's own clock or of a current report. No time is remembered, so a corrected clock takes
+//! effect once the last reports have expired.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU64;
+
+use smallvec::SmallVec;
 
 use crate::id::{Nanos, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
@@ -25,21 +34,61 @@ const RESOLUTION_MS: u64 = 1_000;
 const REFERENCE_COUNT_MIN: usize = 3;
 
 /// Bounds of the present time, in milliseconds since 1970. They are equal while the clocks agree.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dates {
-    /// A majority of the clocks has reached this time.
-    pub earliest: u64,
-    /// A majority has not passed this time.
-    pub latest: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeBounds {
+    earliest: u64,
+    latest: u64,
     /// More than one clock was compared.
-    pub is_confirmed: bool,
+    is_confirmed: bool,
 }
 
-impl Dates {
-    /// The time of a single clock.
+impl TimeBounds {
+    /// The bounds that several clocks give.
+    ///
+    /// # Panics
+    /// If `earliest` is after `latest`.
     #[must_use]
-    pub fn at(time: u64) -> Self {
+    pub fn confirmed(earliest: u64, latest: u64) -> Self {
+        assert!(earliest <= latest, "two majorities share a clock, so the bounds are in order");
+        Self { earliest, latest, is_confirmed: true }
+    }
+
+    /// The bounds for a cluster that has only one clock.
+    #[must_use]
+    pub fn of_one_clock(time: u64) -> Self {
         Self { earliest: time, latest: time, is_confirmed: false }
+    }
+
+    /// The bounds while the other clocks are unknown. Nothing expires by them.
+    #[must_use]
+    pub fn unknown(own: u64) -> Self {
+        Self { earliest: 0, latest: own, is_confirmed: false }
+    }
+
+    /// A majority of the clocks has reached this time.
+    #[must_use]
+    pub fn earliest(self) -> u64 {
+        self.earliest
+    }
+
+    /// A majority of the clocks has not passed this time.
+    #[must_use]
+    pub fn latest(self) -> u64 {
+        self.latest
+    }
+
+    /// The node's `own` time, unless most clocks show it to be wrong.
+    #[must_use]
+    pub fn nearest(self, own: u64) -> u64 {
+        let nearest = own.clamp(self.earliest, self.latest);
+        if agree(nearest, own) { own } else { nearest }
+    }
+
+    /// The milliseconds by which `own` is ahead of the farther bound; negative if `own` is behind.
+    pub(crate) fn offset(self, own: u64) -> i64 {
+        let is_earliest_farther = own.abs_diff(self.earliest) > own.abs_diff(self.latest);
+        let farther = if is_earliest_farther { self.earliest } else { self.latest };
+        own.wrapping_sub(farther).cast_signed()
     }
 
     /// Bounds that still hold after this time.
@@ -48,17 +97,9 @@ impl Dates {
         Self { latest: advance(self.latest, elapsed), ..self }
     }
 
-    /// The bounds of a single clock also include the [time of the node's peers](Agreement::peers_time).
-    #[must_use]
-    pub fn including(self, peers_time: Option<u64>) -> Self {
-        let Some(time) = peers_time.filter(|_| !self.is_confirmed) else {
-            return self;
-        };
-        Self {
-            earliest: self.earliest.min(time),
-            latest: self.latest.max(time),
-            is_confirmed: true,
-        }
+    /// Bounds that also contain `time`.
+    pub(crate) fn including(self, time: u64) -> Self {
+        Self { earliest: self.earliest.min(time), latest: self.latest.max(time), ..self }
     }
 
     /// Whether a stored date came from a clock that was ahead, and should be replaced with `latest`. A single
@@ -73,53 +114,89 @@ pub(crate) fn advance(time: u64, elapsed: Nanos) -> u64 {
     time.saturating_add(elapsed.0 / 1_000_000)
 }
 
-/// What a node has last learnt of the time from its peers. The monotonic clock advances it, so neither a jump of the
-/// wall clock nor a silence of the peers moves it.
-///
-/// Each field is a time minus the monotonic clock, in milliseconds. It wraps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Agreement {
-    /// The time of most clocks.
-    pub agreed: Option<NonZeroU64>,
-    /// The time of the only peer, if it differs from this node's.
-    pub disputed: Option<NonZeroU64>,
+fn agree(time: u64, other: u64) -> bool {
+    time.abs_diff(other) < SKEW_MAX_MS
 }
 
-impl Agreement {
-    /// The time for certificates and timestamps: `own`, unless most clocks show it to be wrong.
+/// What a node knows of the time. Each method takes its monotonic clock as `now`, and its wall clock as `own`.
+#[derive(Clone, Debug)]
+pub struct NodeTime {
+    me: NodeId,
+    node_count: usize,
+    /// The readings of all shards.
+    peers: Clocks,
+    /// Both clocks of this node when it last heard a peer, if the peers agreed with its wall clock.
+    confirmed: Option<(Nanos, u64)>,
+}
+
+impl NodeTime {
+    /// The time of a node that has heard no peer yet.
     #[must_use]
-    pub fn time(self, now: Nanos, own: u64) -> u64 {
-        self.agreed.map_or(own, |offset| time_at(offset, now, own))
+    pub fn new(me: NodeId, node_count: usize) -> Self {
+        Self { me, node_count, peers: Clocks::default(), confirmed: None }
     }
 
-    /// The time for tokens. If no two clocks have agreed, it is the later of `own` and the only peer's.
-    #[must_use]
-    pub fn latest_time(self, now: Nanos, own: u64) -> u64 {
-        match (self.agreed, self.disputed) {
-            (None, Some(offset)) => own.max(time_at(offset, now, own)),
-            _ => self.time(now, own),
+    /// Sets the number of the cluster's nodes.
+    pub fn set_node_count(&mut self, node_count: usize) {
+        self.node_count = node_count;
+    }
+
+    /// Adds a shard's readings.
+    pub fn merge(&mut self, now: Nanos, own: u64, readings: Clocks) {
+        for (peer, new) in readings.0 {
+            if self.peers.0.get(&peer).is_none_or(|old| old.0 <= new.0) {
+                self.peers.0.insert(peer, new);
+            }
+        }
+        if let Some(bounds) = self.peers.bounds(now, own) {
+            let agrees = agree(bounds.earliest, own) && agree(bounds.latest, own);
+            self.confirmed = agrees.then_some((now, own));
         }
     }
 
-    /// Data expires only if it is old by this time and by `own`. `None` if no peer has been heard.
+    /// The bounds that a majority of the clocks gives: this node's, and those of the peers that it hears.
+    ///
+    /// A node that hears no peer goes by its own clock, if the peers have confirmed that clock and nobody has set it
+    /// since, or if the cluster has no other node. Otherwise the result is `None`.
     #[must_use]
-    pub fn peers_time(self, now: Nanos, own: u64) -> Option<u64> {
-        Some(time_at(self.disputed.or(self.agreed)?, now, own))
+    pub fn bounds(&self, now: Nanos, own: u64) -> Option<TimeBounds> {
+        if let Some(bounds) = self.peers.bounds(now, own) {
+            Some(bounds)
+        } else if self.node_count == 1 {
+            Some(TimeBounds::of_one_clock(own))
+        } else {
+            let (confirmed_at, confirmed) = self.confirmed?;
+            let is_unchanged = agree(advance(confirmed, now.since(confirmed_at)), own);
+            is_unchanged.then(|| TimeBounds::confirmed(own, own))
+        }
     }
-}
 
-fn offset_of(time: u64, now: Nanos) -> NonZeroU64 {
-    NonZeroU64::new(time.wrapping_sub(advance(0, now))).unwrap_or(NonZeroU64::MIN)
-}
+    /// The bounds for the data of a log with these voters. `None` while too few of their clocks are known.
+    /// A node that is no voter may have no links to them, and then goes by the peers that it has.
+    #[must_use]
+    pub fn log_bounds(&self, now: Nanos, own: u64, voters: &[NodeId]) -> Option<TimeBounds> {
+        let of_node = self.bounds(now, own);
+        if voters.is_empty() {
+            return of_node;
+        }
+        let members = Membership::new(self.me, voters);
+        match self.peers.log_bounds(now, own, self.me, members, of_node) {
+            None if !voters.contains(&self.me) => of_node,
+            bounds => bounds,
+        }
+    }
 
-/// `own` is the more exact of two times that agree.
-fn time_at(offset: NonZeroU64, now: Nanos, own: u64) -> u64 {
-    let time = offset.get().wrapping_add(advance(0, now));
-    if agree(time, own) { own } else { time }
-}
-
-fn agree(time: u64, other: u64) -> bool {
-    time.abs_diff(other) < SKEW_MAX_MS
+    /// A node's certificate is accepted if it is valid at either of these times.
+    ///
+    /// Only a connected peer can correct a wrong bound. The node's own time therefore counts too, unless most of
+    /// the cluster's nodes contradict it at present.
+    #[must_use]
+    pub fn times_for_peers(&self, now: Nanos, own: u64) -> [u64; 2] {
+        let latest = self.bounds(now, own).map_or(own, TimeBounds::latest);
+        let contradicting = self.peers.times(now, own).filter(|time| !agree(*time, own));
+        let is_outvoted = 2 * contradicting.count() > self.node_count;
+        [latest, if is_outvoted { latest } else { own }]
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -142,15 +219,6 @@ impl Clocks {
     /// Adds the time that one of the [`sources`] has just answered.
     pub fn add(&mut self, now: Nanos, node: NodeId, time: u64, asked_at: Nanos) {
         self.0.insert(node, (now, Reading::Taken { time, asked_at }));
-    }
-
-    /// Adds the readings of another shard.
-    pub fn merge(&mut self, other: Self) {
-        for (peer, new) in other.0 {
-            if self.0.get(&peer).is_none_or(|old| old.0 <= new.0) {
-                self.0.insert(peer, new);
-            }
-        }
     }
 
     /// What a peer's clock shows at least and at most. A report that was delayed only widens this.
@@ -190,93 +258,47 @@ impl Clocks {
         })
     }
 
-    /// `own` is this node's wall clock. `None` unless a quorum has reported.
-    pub(crate) fn dates_in(
+    /// The bounds for the data of a log. `None` unless a quorum of its members has reported.
+    ///
+    /// A sole voter has no other replica to outvote it, so its data must be old both by `own` and by the bounds
+    /// `of_node`.
+    pub(crate) fn log_bounds(
         &self,
         now: Nanos,
-        me: NodeId,
         own: u64,
+        me: NodeId,
         members: Membership<'_>,
-    ) -> Option<Dates> {
+        of_node: Option<TimeBounds>,
+    ) -> Option<TimeBounds> {
+        if members.is_quorum(|node| node == me) {
+            return Some(of_node?.including(own));
+        }
         let range = |node| match self.range(now, node) {
             Some((min, max)) if (min..=max).contains(&own) => Some((own, own)),
             _ if node == me => Some((own, own)),
             range => range,
         };
-        let earliest = self.reached(now, members, |it| Some(range(it)?.0))?;
-        let Reverse(latest) = self.reached(now, members, |it| Some(Reverse(range(it)?.1)))?;
-        let is_confirmed =
-            members.is_quorum(|it| range(it).is_some()) && !members.is_quorum(|it| it == me);
-        Some(Dates { earliest, latest, is_confirmed })
+        let earliest = self.reached(now, members, |node| Some(range(node)?.0))?;
+        let Reverse(latest) = self.reached(now, members, |node| Some(Reverse(range(node)?.1)))?;
+        let is_confirmed = members.is_quorum(|node| range(node).is_some());
+        Some(TimeBounds { is_confirmed, ..TimeBounds::confirmed(earliest, latest) })
     }
 
-    /// The time for a log with these voters. Another node may have no links to them, and then goes by the
-    /// peers that it has.
-    #[must_use]
-    pub fn dates(&self, now: Nanos, me: NodeId, own: u64, voters: &[NodeId]) -> Option<Dates> {
-        let of = |nodes: &[NodeId]| self.dates_in(now, me, own, Membership::new(me, nodes));
-        match voters.first().and_then(|_| of(voters)) {
-            None if !voters.contains(&me) => {
-                let heard = self.0.keys().filter(|it| self.range(now, **it).is_some());
-                of(&Vec::from_iter(heard.copied().take(VOTER_COUNT_MAX - 1).chain([me])))
-            }
-            dates => dates,
+    /// The bounds that `own` and the current reports give. `None` without a current report.
+    fn bounds(&self, now: Nanos, own: u64) -> Option<TimeBounds> {
+        let mut times: SmallVec<[u64; VOTER_COUNT_MAX]> = self.times(now, own).collect();
+        if times.is_empty() {
+            return None;
         }
-    }
-
-    /// The agreement after these readings. The `last` agreed time stays unless two clocks agree.
-    #[must_use]
-    pub fn renew(&self, now: Nanos, own: u64, last: Agreement) -> Agreement {
-        let time = match Vec::from_iter(self.times(now, own))[..] {
-            [] => return last,
-            [peer] if agree(peer, own) => own,
-            [peer] => return Agreement { disputed: Some(offset_of(peer, now)), ..last },
-            _ => own.saturating_add_signed(self.correction(now, own) * 1000),
-        };
-        Agreement { agreed: Some(offset_of(time, now)), disputed: None }
-    }
-
-    /// The seconds to add to `own` if most clocks, including `own`, show it to be wrong. If four or more clocks
-    /// are tied, the later half counts, so that no expired certificate is accepted.
-    #[must_use]
-    pub fn correction(&self, now: Nanos, own: u64) -> i64 {
-        let by_all = offset_from_median(own, self.times(now, own).chain([own]));
-        correction_for(by_all).max(self.correction_by_peers(now, own))
-    }
-
-    /// The same by most peers alone, for callers that take the more cautious of both times. A single peer
-    /// corrects nothing.
-    pub(crate) fn correction_by_peers(&self, now: Nanos, own: u64) -> i64 {
-        match self.times(now, own).count() {
-            0 | 1 => 0,
-            _ => correction_for(self.offset(now, own)),
-        }
-    }
-
-    /// The milliseconds by which `own` is ahead of most peers' clocks; negative if it is behind.
-    pub(crate) fn offset(&self, now: Nanos, own: u64) -> i64 {
-        offset_from_median(own, self.times(now, own))
+        times.push(own);
+        times.sort_unstable();
+        Some(TimeBounds::confirmed(times[(times.len() - 1) / 2], times[times.len() / 2]))
     }
 
     /// For each peer that has reported, the time nearest to `own` that its clock may show.
     fn times(&self, now: Nanos, own: u64) -> impl Iterator<Item = u64> {
         let ranges = self.0.keys().filter_map(move |it| self.range(now, *it));
         ranges.map(move |(min, max)| own.min(max).max(min))
-    }
-}
-
-fn offset_from_median(own: u64, times: impl Iterator<Item = u64>) -> i64 {
-    let mut times = Vec::from_iter(times);
-    times.sort_unstable();
-    let middle = times.get(times.len() / 2);
-    let nearest = middle.map_or(own, |max| own.clamp(times[(times.len() - 1) / 2], *max));
-    own.wrapping_sub(nearest).cast_signed()
-}
-
-fn correction_for(offset: i64) -> i64 {
-    match offset.unsigned_abs() >= SKEW_MAX_MS {
-        true => -(offset / 1000),
-        false => 0,
     }
 }
 

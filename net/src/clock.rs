@@ -1,14 +1,16 @@
 //! The system clocks and the kernel's random generator. `ringwood_core` gets both as arguments.
 
-use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicU64, Ordering};
+mod node_clocks;
+
 use std::time::SystemTime;
 
-use ringwood_core::clocks::Agreement;
 use ringwood_core::id::{Nanos, UnixSeconds};
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
+
+#[doc(hidden)]
+pub use self::node_clocks::NodeClocks;
 
 /// Nanoseconds since boot, including time spent suspended.
 ///
@@ -25,43 +27,6 @@ pub fn now() -> Nanos {
 #[must_use]
 pub fn date() -> UnixSeconds {
     UnixSeconds(date_millis() / 1000)
-}
-
-/// The fields of the latest agreement on the time. All nodes of a process share its clocks.
-static AGREED: AtomicU64 = AtomicU64::new(0);
-static DISPUTED: AtomicU64 = AtomicU64::new(0);
-
-pub(crate) fn set_agreement(agreement: Agreement) {
-    AGREED.store(agreement.agreed.map_or(0, NonZeroU64::get), Ordering::Relaxed);
-    DISPUTED.store(agreement.disputed.map_or(0, NonZeroU64::get), Ordering::Release);
-}
-
-/// A reader that sees the end of a dispute also sees the agreed time.
-pub(crate) fn agreement() -> Agreement {
-    let disputed = NonZeroU64::new(DISPUTED.load(Ordering::Acquire));
-    Agreement { agreed: NonZeroU64::new(AGREED.load(Ordering::Relaxed)), disputed }
-}
-
-/// Milliseconds since 1970 for certificates and stored dates: the time of a node's peers, if they show
-/// its own to be wrong.
-#[doc(hidden)]
-#[must_use]
-pub fn agreed_millis() -> u64 {
-    agreement().time(now(), date_millis())
-}
-
-/// The same in seconds.
-#[doc(hidden)]
-#[must_use]
-pub fn agreed_date() -> UnixSeconds {
-    UnixSeconds(agreed_millis() / 1000)
-}
-
-/// Milliseconds since 1970 for tokens; see [`Agreement::latest_time`].
-#[doc(hidden)]
-#[must_use]
-pub fn latest_millis() -> u64 {
-    agreement().latest_time(now(), date_millis())
 }
 
 pub(crate) fn date_millis() -> u64 {

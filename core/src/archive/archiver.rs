@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Archived, Builder, Chain, Error, Head, Link, Objects, Want, Writer};
 use crate::bugs::{self, Bug};
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::topology::{Log, Permit, Retention};
 
@@ -32,7 +32,7 @@ pub struct Tier {
     pub origin: u64,
     pub archived: Option<Archived>,
     /// The time of this state; `None` while the replicas' clocks are unknown.
-    pub dates: Option<Dates>,
+    pub dates: Option<TimeBounds>,
     /// The offsets that are only on the disks, and about their bytes.
     pub pending: std::ops::Range<u64>,
     pub pending_size: u64,
@@ -143,12 +143,12 @@ impl Tier {
     /// The [`Link::time`] of the next object. Times ascend, except after one that is known to be wrong.
     fn next_time(&self) -> Option<u64> {
         let previous = self.last().filter(|it| !self.is_future(it));
-        Some(self.dates?.latest.div_ceil(1000).max(previous.map_or(0, |it| it.time)))
+        Some(self.dates?.latest().div_ceil(1000).max(previous.map_or(0, |it| it.time)))
     }
 
     /// The size limit counts only archived bytes, which are exact.
     fn has_expired(&self, archived: &Archived, link: &Link) -> bool {
-        let now = self.dates.map_or(0, |it| it.earliest / 1000);
+        let now = self.dates.map_or(0, |it| it.earliest() / 1000);
         let later_size = archived.head.last.next_position().saturating_sub(link.next_position());
         // Both times are whole seconds, so the true age may be almost one less.
         link.end <= archived.start

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::object::{Footer, SERIES_LENGTH};
 use super::*;
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::block::Block;
 use crate::log::block::message::Message;
@@ -264,7 +264,7 @@ fn an_object_with_a_date_in_the_future_expires_with_a_later_one_or_after_a_perio
     for (now, start) in [(1050, 0), (1100, 0), (1101, 4), (1150, 4), (1151, 8)] {
         let tier = Tier {
             log: Log { retention, ..Log::default() }.into(),
-            dates: Some(Dates { is_confirmed: true, ..Dates::at(now * 1000) }),
+            dates: Some(TimeBounds::confirmed(now * 1000, now * 1000)),
             ..tier(head.unwrap(), 0)
         };
         _ = finish(archiver.step(&store, &tier));

@@ -129,7 +129,7 @@ impl Cleaner {
             && !manifest.correct_times(host.dates())
         {
             recent = logs.offsets(false).await?;
-            self.appended.add(recent.stable_end, host.dates().latest);
+            self.appended.add(recent.stable_end, host.dates().latest());
             if recent.stored.start <= manifest.end
                 && self.plan(&step(&recent), &manifest, false).await? == Work::default()
             {
@@ -191,14 +191,14 @@ impl Cleaner {
             || start != it.start
             || !was_measured
             || it.first_tombstone.is_some() && it.cleaned.last().0 < it.end;
-        it.cleaned.add(it.end, step.host.dates().latest);
+        it.cleaned.add(it.end, step.host.dates().latest());
         let own = std::mem::take(&mut self.appended);
         for (offset, time) in it.appended.0.iter().chain(&own.0) {
             if *offset <= stored.end {
                 self.appended.add(*offset, *time);
             }
         }
-        self.appended.add(step.offsets.stable_end, step.host.dates().latest);
+        self.appended.add(step.offsets.stable_end, step.host.dates().latest());
         Ok(has_changed)
     }
 
@@ -212,7 +212,7 @@ impl Cleaner {
         let (logs, host, sizes) = (step.logs, step.host, self.sizes);
         if let Some(it) = self.shortage
             && it.policy == *step.policy
-            && host.dates().earliest.abs_diff(it.since) < NO_ROOM_PAUSE_MS
+            && host.dates().earliest().abs_diff(it.since) < NO_ROOM_PAUSE_MS
             && it.needed > host.room().await
         {
             return Err(Error::NoRoom(it.needed));
@@ -221,7 +221,7 @@ impl Cleaner {
         let result = run.run(goal, self.seed).await;
         self.shortage = match result {
             Err(Error::NoRoom(needed)) => {
-                Some(Shortage { needed, policy: *step.policy, since: host.dates().earliest })
+                Some(Shortage { needed, policy: *step.policy, since: host.dates().earliest() })
             }
             _ => None,
         };
@@ -289,7 +289,7 @@ impl Cleaner {
     ) -> Result<bool, Error<L::Cause>> {
         let (settings, (stored_end, stored_at)) =
             (&step.policy.compaction, manifest.appended.last());
-        let age = step.host.dates().latest.saturating_sub(stored_at);
+        let age = step.host.dates().latest().saturating_sub(stored_at);
         let is_due = |limit: Option<u64>| limit.is_some_and(|it| it > 0 && age >= it / STORE_COUNT);
         let new = stored_end.max(manifest.end)..self.appended.last().0;
         if new.end <= stored_end {
@@ -314,7 +314,7 @@ impl Cleaner {
         let by_age = step
             .policy
             .age_max()
-            .map(|age| self.appended.older_than(age, step.host.dates().earliest));
+            .map(|age| self.appended.older_than(age, step.host.dates().earliest()));
         let mut start = by_age.unwrap_or(0);
         if let Some(limit) = step.policy.retention.bytes.filter(|_| it.chunk_count > 0) {
             let (offsets, is_enough) = (it.end..step.offsets.stored.end, |size| size >= limit);
@@ -334,7 +334,7 @@ impl Cleaner {
     }
 
     fn goal<L>(&self, step: &Step<'_, L, impl Host>, manifest: &Manifest) -> Goal {
-        let (settings, now) = (&step.policy.compaction, step.host.dates().earliest);
+        let (settings, now) = (&step.policy.compaction, step.host.dates().earliest());
         let (lag_min_ms, tombstone_ms) =
             (settings.lag_min_ms.unwrap_or(0), settings.tombstone_millis());
         let stable_end = step.offsets.stable_end;
@@ -357,7 +357,7 @@ impl Cleaner {
         manifest: &Manifest,
         goal: &Goal,
     ) -> Result<bool, Error<L::Cause>> {
-        let (policy, now) = (step.policy, step.host.dates().earliest);
+        let (policy, now) = (step.policy, step.host.dates().earliest());
         if manifest.first_tombstone.is_some_and(|it| it < goal.tombstone_end)
             && now.saturating_sub(manifest.cleaned.last().1) >= goal.tombstone_ms / PURGE_COUNT
         {

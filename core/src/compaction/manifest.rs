@@ -7,7 +7,7 @@ use super::marks::Marks;
 use super::records::Records;
 use super::{Error, Logs};
 use crate::client::Message;
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
@@ -206,7 +206,7 @@ impl Manifest {
     }
 
     /// See [`Marks::correct`].
-    pub(super) fn correct_times(&mut self, dates: Dates) -> bool {
+    pub(super) fn correct_times(&mut self, dates: TimeBounds) -> bool {
         self.appended.correct(dates) | self.cleaned.correct(dates)
     }
 

@@ -1,6 +1,6 @@
 //! When a log reached which offset.
 
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 
 /// Marks in one list. Over ten years of activity, their times are then about a tenth of their age apart.
 pub(super) const COUNT_MAX: usize = 256;
@@ -31,10 +31,10 @@ impl Marks {
     }
 
     /// Moves times that are in the future to the present. Returns whether there were any.
-    pub(super) fn correct(&mut self, dates: Dates) -> bool {
+    pub(super) fn correct(&mut self, dates: TimeBounds) -> bool {
         let is_wrong = dates.is_future(self.last().1);
         if is_wrong {
-            self.0.iter_mut().for_each(|(_, time)| *time = dates.latest.min(*time));
+            self.0.iter_mut().for_each(|(_, time)| *time = dates.latest().min(*time));
         }
         is_wrong
     }

@@ -41,7 +41,7 @@ pub use self::reader::{Kept, View, find_time, interrupt_trims, read, start, trim
 pub use self::records::{Headers, Record, Records};
 pub use self::restore::Restoration;
 use crate::client::StoredMessage;
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 
 /// Why a procedure stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ pub trait Logs {
 #[expect(async_fn_in_trait, reason = "callers know the implementation")]
 pub trait Host {
     /// The time according to the log's replicas.
-    fn dates(&self) -> Dates;
+    fn dates(&self) -> TimeBounds;
 
     /// The bytes that the kept log may still take, on this node and on a majority of its replicas.
     async fn room(&self) -> u64;

@@ -12,7 +12,7 @@ use super::{
     Share, Slab, SpanPart,
 };
 use crate::archive::{Import, ImportError, Imported, Offer};
-use crate::clocks::{Agreement, Clocks};
+use crate::clocks::{Clocks, TimeBounds};
 use crate::frame::code::RefusedReason;
 use crate::frame::{Gate, Lane, v2};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Term};
@@ -129,7 +129,7 @@ impl Shard {
             | Event::Slab(_)
             | Event::CannotShare
             | Event::SlowFrame
-            | Event::Agreement(_)
+            | Event::Time(..)
             | Event::LinkRoom(..)
             | Event::SharedUsage(_)
             | Event::Expanded(..)

@@ -158,7 +158,7 @@ impl Shard {
             scrub_passes: repair.scrub_passes,
             corruptions_found: repair.damage_found,
             corruptions_repaired: repair.damage_healed,
-            clock_offset_ms: self.cx.clock_offset(),
+            clock_offset_ms: self.cx.clock_offset,
             alarms,
             obstacles: obstacles.chain(links).collect(),
         }

@@ -108,13 +108,9 @@ impl<'a> Query<'a> {
                 let from = archived.map_or(group.start().0, |it| it.end());
                 let (cx, members) = (&self.0.cx, group.raft().membership());
                 let voters = group.raft().configuration();
-                let dates = cx
-                    .time()
-                    .and_then(|own| cx.clocks.dates_in(cx.now, cx.config.me, own, members))
-                    .map(|dates| dates.including(cx.peers_time()))
-                    .filter(|dates| {
-                        dates.is_confirmed || cx.is_clock_checked && !cx.lacks_peers_time()
-                    });
+                let dates = cx.time().and_then(|own| {
+                    cx.clocks.log_bounds(cx.now, own, cx.config.me, members, cx.node_time())
+                });
                 Tier {
                     group: group.id(),
                     log: group.log().clone(),

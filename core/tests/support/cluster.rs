@@ -173,7 +173,10 @@ impl Cluster {
     fn turn(&mut self, node: usize) {
         if let Some(error) = self.nodes[node].clock_error {
             let right = 1_800_000_000 + self.now.0 / 1_000_000_000;
-            self.step(node, Input::Date(UnixSeconds(right.saturating_add_signed(error))));
+            let own = right.saturating_add_signed(error);
+            self.step(node, Input::Date(UnixSeconds(own)));
+            let node_count = self.nodes.len();
+            self.nodes[node].pass_time(own, node_count);
         }
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             let are_open = self.nodes[node].is_open() && self.nodes[peer].is_open();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringwood_core::clocks::Clocks;
+use ringwood_core::clocks::{Clocks, NodeTime};
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::message::Body;
 use ringwood_core::frame::v2::Received;
@@ -88,8 +88,10 @@ pub(crate) struct Node {
     pub(crate) share: Option<Share>,
     /// Reports for the catalog.
     pub(super) reports: Vec<Report>,
-    /// The latest readings of the peers' clocks.
-    pub(crate) clocks: Option<Clocks>,
+    /// The readings that `pass_time` has yet to pass to `time`.
+    clocks: Option<Clocks>,
+    /// What the host knows of the time, once it has a wall clock.
+    pub(crate) time: Option<NodeTime>,
 }
 
 impl Node {
@@ -149,6 +151,7 @@ impl Node {
             share: None,
             reports: Vec::new(),
             clocks: None,
+            time: None,
         }
     }
 
@@ -212,6 +215,7 @@ impl Node {
 
     pub(super) fn crash(&mut self) {
         (self.shard, self.held_read, self.clocks) = (None, None, None);
+        self.time = None;
         self.share = None;
         self.cold_reads.clear();
         self.reports.clear();
@@ -280,6 +284,15 @@ impl Node {
 
     pub(crate) fn tell(&mut self, event: Event<'_>) {
         self.call(|shard, now, effects| shard.step_event(now, event, effects));
+    }
+
+    /// Passes the node's time to the shard, as a host does before each date. `own` is in seconds.
+    pub(crate) fn pass_time(&mut self, own: u64, node_count: usize) {
+        let (now, own) = (self.now, own * 1000);
+        let time = self.time.get_or_insert_with(|| NodeTime::new(self.config.me, node_count));
+        time.merge(now, own, self.clocks.take().unwrap_or_default());
+        let event = Event::Time(own, time.bounds(now, own));
+        self.tell(event);
     }
 
     pub(crate) fn query(&self) -> Query<'_> {

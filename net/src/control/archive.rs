@@ -105,14 +105,13 @@ impl Control {
         let ages = self.ask_all::<Option<Duration>>(voters.clone(), Local::RunAge).await;
         let age = ages.into_values().filter_map(|it| it.ok()?.1).min();
         if age.is_none() {
-            // Another node may have only its own clock.
-            let dates = self
-                .shared
-                .clocks
-                .unconfirmed_dates(&voters)
-                .filter(|_| voters.contains(&self.me()));
-            let starting = || CallError::Unavailable("the cluster is starting".into());
-            let time = dates.ok_or_else(starting)?.latest.div_ceil(1000);
+            // A node that is no voter may have only its own clock. A sole voter has no other to wait for.
+            let latest = match self.setup.security.clocks().log_bounds(&voters) {
+                Some(bounds) if voters.contains(&self.me()) => bounds.latest(),
+                None if voters == [self.me()] => clock::date_millis(),
+                _ => return Err(CallError::Unavailable("the cluster is starting".into())),
+            };
+            let time = latest.div_ceil(1000);
             let action = Action::Grace(GraceChange::Begin { after, time });
             self.propose(clock::random_u64(), action).await?;
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringwood_core::catalog::Catalog;
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 use ringwood_core::compaction::{Cleaner, Error, Host, Logs, Policy};
 use ringwood_core::id::{GroupId, Nanos, NodeId};
 use ringwood_core::lease::BACKUP_LEASE;
@@ -112,7 +112,7 @@ struct Node<'a> {
     links: &'a Links,
     voters: &'a [NodeId],
     /// The time when the step began, also on the monotonic clock.
-    began: (Dates, Nanos),
+    began: (TimeBounds, Nanos),
     /// The free bytes that a majority of them has, and when they said so.
     quorum_room: Cell<Option<(u64, Instant)>>,
     working_since: Cell<Instant>,
@@ -211,7 +211,7 @@ impl Cleaners {
                     continue;
                 }
                 let now = clock::now();
-                let Some(dates) = self.shared.clocks.dates(&log.voters) else {
+                let Some(dates) = self.security.clocks().log_bounds(&log.voters) else {
                     continue;
                 };
                 let node = Node {
@@ -304,7 +304,7 @@ impl Node<'_> {
 }
 
 impl Host for Node<'_> {
-    fn dates(&self) -> Dates {
+    fn dates(&self) -> TimeBounds {
         let (dates, at) = self.began;
         dates.after(clock::now().since(at))
     }

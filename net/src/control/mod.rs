@@ -60,7 +60,6 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
 pub use self::clean::Compaction;
-pub use self::clocks::NodeClocks;
 use self::leadership::Leaderships;
 pub(crate) use self::lineage::ask_before_start;
 use crate::client::progress::Links;
@@ -114,7 +113,6 @@ pub(crate) struct Shared {
     /// What healing waits for, while this node leads the catalog.
     pub(crate) healing: Mutex<Vec<String>>,
     pub(crate) leaderships: Leaderships,
-    pub(crate) clocks: NodeClocks,
     /// The shards bound the calls that are unanswered.
     pub(crate) listener: Mutex<Option<mpsc::UnboundedSender<ListenerCall>>>,
     pub(crate) archive_metrics: Arc<Mutex<crate::archive::Metrics>>,
@@ -208,7 +206,6 @@ impl ControlThread {
             repair_count: AtomicU64::new(0),
             healing: Mutex::default(),
             leaderships: Leaderships::default(),
-            clocks: NodeClocks::new(setup.identity.node),
             listener: Mutex::default(),
             archive_metrics: Arc::default(),
             cleaning: <_>::default(),
@@ -300,7 +297,7 @@ impl Control {
                     continue;
                 }
                 ShardEvent::Clocks(clocks) => {
-                    self.shared.clocks.merge(clocks);
+                    self.setup.security.clocks().merge(clocks);
                     continue;
                 }
                 ShardEvent::Excluded(reason) => {

@@ -10,7 +10,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{Control, TIMEOUT};
 use crate::client::{self, channel};
-use crate::clock;
 
 impl Control {
     /// Commits an entry, and waits until this node has applied it.
@@ -27,7 +26,7 @@ impl Control {
         action: Action,
     ) -> Result<Result<Outcome, Refusal>, CallError> {
         // Kafka's epochs follow this date, so one wrong clock must not set it.
-        let mut entry = self.catalog().entry(id, clock::agreed_date(), action);
+        let mut entry = self.catalog().entry(id, self.setup.security.clocks().date(), action);
         entry.by = by;
         let record = entry.encode();
         if record.len() > RECORD_SIZE_MAX {

@@ -51,7 +51,7 @@ impl Control {
     pub(super) async fn confirm_settings(&self) {
         if self.published().has_catalog() {
             self.await_catalog().await;
-            self.await_agreement().await;
+            self.await_time().await;
         }
         let revision = self.catalog().settings_revision();
         self.shared.cleaning.confirm_settings(revision);

@@ -348,9 +348,9 @@ impl Control {
         };
         // These times decide what a client trims and prunes.
         let log = catalog.topology().logs.get(&CATALOG);
-        let dates = log.and_then(|it| self.shared.clocks.dates(&it.voters));
-        overview.time = dates.map(|it| it.latest / 1000);
-        overview.earliest_time = dates.map(|it| it.earliest / 1000);
+        let dates = log.and_then(|it| self.setup.security.clocks().log_bounds(&it.voters));
+        overview.time = dates.map(|it| it.latest() / 1000);
+        overview.earliest_time = dates.map(|it| it.earliest() / 1000);
         overview.warnings = self.known_warnings();
         let mut health = self.known_health();
         // Only a node in the majority can tell that the fault is the other's.

@@ -13,7 +13,6 @@ use ringwood_core::id::Nanos;
 use ringwood_core::shard::Event;
 
 use super::EventLoop;
-use crate::clock;
 
 /// The answer to a hello from a revoked certificate.
 pub(super) fn denial(tag: ClusterTag, cause: &str) -> Bytes {
@@ -45,7 +44,7 @@ impl EventLoop {
     }
 
     pub(super) fn end_expired(&mut self, now: Nanos) {
-        let date = clock::agreed_date();
+        let date = self.security.clocks().latest_date();
         let has_ended = |it: Certificate| it.has_lapsed(date) || self.security.has_lost_ca(&it);
         for id in self.connections.certified(has_ended) {
             self.end_connection(now, id);

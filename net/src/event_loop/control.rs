@@ -22,7 +22,6 @@ use tokio::sync::oneshot;
 
 use super::EventLoop;
 use super::buffers::Task;
-use crate::clock;
 use crate::config::catalog_file::lost_node_files;
 use crate::transport::conn;
 
@@ -217,7 +216,7 @@ impl EventLoop {
                     self.follow_topology(now, &topology);
                 }
                 Command::CatalogRead(revision) => {
-                    self.tell(now, Event::Agreement(clock::agreement()));
+                    self.tell(now, self.security.clocks().event());
                     self.tell(now, Event::CatalogRead(revision));
                 }
                 Command::Access(reply) => {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos};
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Effects, Event, Input, SegmentWriteId, Shard, Shortage};
+use ringwood_core::shard::{Effects, Input, SegmentWriteId, Shard, Shortage};
 
 pub(crate) use self::buffers::Buffers;
 pub(crate) use self::control::{Caller, Command, ControlLink, ShardEvent};
@@ -282,7 +282,7 @@ impl EventLoop {
     fn update_date(&mut self, now: Nanos) {
         if self.date_at <= now {
             self.date_at = now.after(Nanos::from_millis(1_000));
-            self.tell(now, Event::Agreement(clock::agreement()));
+            self.tell(now, self.security.clocks().event());
             let input = Input::Date(clock::date());
             self.shard.step(now, input, &mut self.effects);
         }

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::Node;
 use crate::archive;
 use crate::config::read_topology;
-pub use crate::control::{Compaction, LAST_BACKUP_LEASE, NodeClocks};
+pub use crate::control::{Compaction, LAST_BACKUP_LEASE};
 use crate::control::{ListenerCall, Shared};
 use crate::disk::disk_space;
 use crate::event_loop::ShardEvent;
@@ -135,13 +135,6 @@ impl Node {
     #[must_use]
     pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
         self.control.shared.latest.subscribe()
-    }
-
-    /// The clocks of its peers.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn clocks(&self) -> NodeClocks {
-        self.control.shared.clocks.clone()
     }
 
     /// The racks of the nodes that have one.

@@ -13,6 +13,7 @@ use rustix::process::Resource;
 use super::check::Checked;
 use super::entrances::Entrances;
 use super::{Node, NodeBuilder, backend, cores_for, memory, plaintext};
+use crate::clock::NodeClocks;
 use crate::config;
 use crate::config::{ConfigError, Founding, Identity, catalog_file};
 use crate::control::{ControlThread, Setup, ask_before_start};
@@ -87,6 +88,7 @@ impl NodeBuilder {
             catalog.policy().clone(),
             key.as_ref(),
             notices.clone(),
+            NodeClocks::new(identity.node, topology.nodes.len()),
         );
         security.advertise(PortName::Node, identity.address().to_owned());
         let refusal = ask_before_start(&catalog, &identity, &addresses, security.dialling());

@@ -27,7 +27,6 @@ use super::audit::{Actor, Kind};
 use super::self_check::{PortName, Source};
 use super::tls::RELOAD_INTERVAL;
 use super::{Principal, Security, Session, Tls, explain};
-use crate::clock;
 use crate::pipe::Carrier;
 use crate::ring::Socket;
 use crate::threading::AbortOnPanic;
@@ -233,7 +232,7 @@ async fn reload(security: &Security) {
         let watched = [("certificate", Some(expiries.own)), ("CA", expiries.ca)];
         for ((what, expiry), warned_at) in watched.into_iter().zip(&mut warned_at) {
             if let Some(expiry) =
-                expiry.filter(|it| it.is_near(clock::agreed_date().0.cast_signed()))
+                expiry.filter(|it| it.is_near(security.clocks().date().0.cast_signed()))
                 && warned_at.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
             {
                 *warned_at = Some(Instant::now());

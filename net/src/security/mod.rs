@@ -53,6 +53,7 @@ pub use self::explain::{certificate_problem, handshake_failure};
 #[doc(hidden)]
 pub use self::session::Session;
 pub use self::tls::{Tls, TlsError};
+use crate::clock::NodeClocks;
 use crate::notices::Notices;
 use crate::threading::lock;
 
@@ -93,6 +94,7 @@ struct Shared {
     reported_at: Mutex<Option<Instant>>,
     listener_expiry: Mutex<Option<Expiry>>,
     self_check: Mutex<self_check::State>,
+    clocks: NodeClocks,
 }
 
 impl Security {
@@ -102,7 +104,11 @@ impl Security {
         policy: Arc<Policy>,
         gossip_key: Option<&Key>,
         notices: Notices,
+        clocks: NodeClocks,
     ) -> Self {
+        if let Some(tls) = &tls {
+            tls.set_clocks(clocks.clone());
+        }
         let (policy, reported_at) = (Mutex::new(policy), Mutex::default());
         let security = Self(Arc::new(Shared {
             tls,
@@ -117,9 +123,17 @@ impl Security {
             reported_at,
             listener_expiry: Mutex::default(),
             self_check: Mutex::default(),
+            clocks,
         }));
         security.follow_revocations();
         security
+    }
+
+    /// What the node knows of the time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clocks(&self) -> &NodeClocks {
+        &self.0.clocks
     }
 
     /// The configuration for the next TLS connection; `None` on a plaintext node. It requests a

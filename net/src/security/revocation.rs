@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use ringwood_core::catalog::access::{Certificate, CertificateId, USER_COUNT_MAX};
 use ringwood_core::shard::observe::INFO_LABEL;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 
 use super::{Principal, Security, Tls, certificate, explain};
-use crate::clock;
 use crate::threading::lock;
 
 /// Beyond this many, certificates are logged again.
@@ -30,9 +28,8 @@ impl Security {
     pub fn holder(&self, chain: &[CertificateDer<'_>]) -> Option<(Principal, Certificate)> {
         let (principal, mut certificate) = certificate::holder(chain.first()?).ok()?;
         // The handshake may have begun before a CA was removed. Expiry has a rule of its own.
-        let time = clock::agreed_date().0.min(certificate.expires_at.cast_unsigned());
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(time));
-        let authority = self.0.tls.as_ref().and_then(|tls| tls.authority(chain, time));
+        let authority =
+            self.0.tls.as_ref().and_then(|tls| tls.authority(chain, certificate.expires_at));
         certificate.authority = authority.unwrap_or(0);
         let (id, mut seen) = (certificate.id, lock(&self.0.certificates.seen));
         if seen.len() == SEEN_COUNT_MAX {

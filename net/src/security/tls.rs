@@ -18,8 +18,9 @@ use rustls::{CipherSuite, ClientConfig, ClientConnection, Error, RootCertStore, 
 
 use super::served::{self, Flaw, Trust};
 use super::session::{Expected, Revoked};
-use super::verifier::{AgreedTime, NodeVerifier};
+use super::verifier::{CallerVerifier, CertificateClock, NodeVerifier};
 use super::{NODE_UNIT, Session, certificate, explain, pem};
+use crate::clock::NodeClocks;
 use crate::threading::lock;
 
 /// How often the files are read again.
@@ -52,6 +53,7 @@ struct Shared {
     revoked: Arc<Mutex<Revoked>>,
     /// Counts the reloads that have removed a CA.
     removal_count: AtomicU64,
+    clock: CertificateClock,
 }
 
 struct Loaded {
@@ -90,7 +92,8 @@ impl Tls {
         key: impl Into<PathBuf>,
     ) -> Result<Self, TlsError> {
         let paths = [ca.into(), certificate.into(), key.into()];
-        let loaded = Loaded::parse(&paths, read(&paths)?)?;
+        let clock = CertificateClock::default();
+        let loaded = Loaded::parse(&paths, read(&paths)?, &clock)?;
         Ok(Self(Arc::new(Shared {
             has_pipe: !paths.iter().all(|it| it.is_file()),
             paths,
@@ -98,7 +101,13 @@ impl Tls {
             read_at: Mutex::new(Instant::now()),
             revoked: Arc::default(),
             removal_count: AtomicU64::new(0),
+            clock,
         })))
+    }
+
+    /// From now on, certificates are verified by this node's time.
+    pub(super) fn set_clocks(&self, clocks: NodeClocks) {
+        self.0.clock.set(clocks);
     }
 
     /// The node or user that the certificate names.
@@ -130,19 +139,19 @@ impl Tls {
     #[doc(hidden)]
     pub fn verify_new(paths: &[PathBuf; 3], certificate: &str, key: &str) -> Result<(), TlsError> {
         let ca = pem::read(&paths[0]).map_err(at(&paths[0]))?;
-        Loaded::parse(paths, [ca, certificate.into(), key.into()])?.as_caller
+        let contents = [ca, certificate.into(), key.into()];
+        Loaded::parse(paths, contents, &CertificateClock::default())?.as_caller
     }
 
     /// Verifies the chain in use, as a client of `HOST:PORT` would now.
     #[doc(hidden)]
     pub fn verify(&self, address: Option<&str>) -> Result<(), Flaw> {
-        self.loaded().verify(address, AgreedTime::now())
+        self.loaded().verify(address, &self.0.clock)
     }
 
     /// Verifies the chain in use as a start would, which cannot ask the peers for the time.
     pub(super) fn verify_by_own_clock(&self) -> Result<(), Flaw> {
-        let date = Duration::from_secs(crate::clock::date().0);
-        self.loaded().verify(None, UnixTime::since_unix_epoch(date))
+        self.loaded().verify(None, &CertificateClock::default())
     }
 
     /// The certificate's file.
@@ -166,11 +175,16 @@ impl Tls {
         std::mem::replace(&mut *lock(&self.0.revoked), Arc::clone(revoked)) != *revoked
     }
 
-    /// The hash of a trusted CA that vouches for a caller's certificates at this time.
-    pub(super) fn authority(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> Option<u128> {
-        let ((leaf, intermediates), loaded) = (chain.split_first()?, self.loaded());
-        let mut all = loaded.authorities.iter();
-        let found = all.find(|(_, it)| it.verify_client_cert(leaf, intermediates, time).is_ok());
+    /// The hash of a trusted CA that vouches for a caller's certificates now, or when the first one expired.
+    pub(super) fn authority(&self, chain: &[CertificateDer<'_>], expires_at: i64) -> Option<u128> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let end = UnixTime::since_unix_epoch(Duration::from_secs(expires_at.cast_unsigned()));
+        let loaded = self.loaded();
+        let found = loaded.authorities.iter().find(|(_, verifier)| {
+            let verify =
+                |now: UnixTime| verifier.verify_client_cert(leaf, intermediates, now.min(end));
+            self.0.clock.verify(leaf, verify).is_ok()
+        });
         found.map(|(hash, _)| *hash)
     }
 
@@ -189,12 +203,12 @@ impl Tls {
         if contents == old.contents {
             return Ok(false);
         }
-        let new = Loaded::parse(&self.0.paths, contents)?;
+        let new = Loaded::parse(&self.0.paths, contents, &self.0.clock)?;
         check_principal(&self.0.paths[1], &new.principal, &old.principal)?;
-        let now = AgreedTime::now();
+        let clock = &self.0.clock;
         for address in advertised {
             let address = Some(address.as_str());
-            served::check_renewal(&old.verify(address, now), new.verify(address, now))
+            served::check_renewal(&old.verify(address, clock), new.verify(address, clock))
                 .map_err(|flaw| at(self.path())(flaw.to_string()))?;
         }
         let is_removal = old.authorities.iter().any(|(hash, _)| !new.trusts(*hash));
@@ -271,13 +285,16 @@ impl Loaded {
         self.authorities.iter().any(|(hash, _)| *hash == authority)
     }
 
-    fn verify(&self, address: Option<&str>, now: UnixTime) -> Result<(), Flaw> {
-        served::verify(&self.chain, Some(trust(&self.callees)), address, now)
+    fn verify(&self, address: Option<&str>, clock: &CertificateClock) -> Result<(), Flaw> {
+        clock.verify(&self.chain[0], |now| {
+            served::verify(&self.chain, Some(trust(&self.callees)), address, now)
+        })
     }
 
     fn parse(
         [ca_path, path, key_path]: &[PathBuf; 3],
         contents: [Vec<u8>; 3],
+        clock: &CertificateClock,
     ) -> Result<Self, TlsError> {
         let chain = pem::certificates(&contents[1]).map_err(at(path))?;
         let (leaf, intermediates) = chain.split_first().expect("there is at least one");
@@ -320,17 +337,19 @@ impl Loaded {
         let callers =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let [callers, optional_callers] = [callers.clone(), callers.allow_unauthenticated()]
-            .map(|it| it.build().expect("there is a root"));
+            .map(|builder| builder.build().expect("there is a root"))
+            .map(|inner| Arc::new(CallerVerifier { clock: clock.clone(), inner }));
         let callees = Arc::new(NodeVerifier {
+            clock: clock.clone(),
             roots,
             algorithms: provider.signature_verification_algorithms,
             checks_host: !is_node,
         });
-        let now = AgreedTime::now();
-        let as_caller =
-            callers.verify_client_cert(leaf, intermediates, now).map(drop).map_err(invalid);
+        let as_caller = callers.verify_client_cert(leaf, intermediates, UnixTime::now());
+        let as_caller = as_caller.map(drop).map_err(invalid);
         if is_node {
-            served::verify(&chain, Some(trust(&callees)), None, now)
+            clock
+                .verify(leaf, |now| served::verify(&chain, Some(trust(&callees)), None, now))
                 .map_err(|flaw| at(path)(flaw.to_string()))?;
             as_caller.clone()?;
         }
@@ -344,7 +363,8 @@ impl Loaded {
                 WebPkiClientVerifier::builder_with_provider(only.into(), Arc::clone(&provider));
             let verifier = verifier.build().expect("the root was added before");
             // While a CA is replaced or renewed, the file also has roots whose expiry does not matter.
-            if verifier.verify_client_cert(leaf, intermediates, now).is_ok() {
+            let verify = |now| verifier.verify_client_cert(leaf, intermediates, now);
+            if clock.verify(leaf, verify).is_ok() {
                 issuers.extend(validity_of(root));
             }
             verifiers.push((certificate::authority(root).map_err(at(ca_path))?, verifier));
@@ -355,18 +375,17 @@ impl Loaded {
         expiries.own.id = Some(own.id);
 
         let [server, listener] = [callers, optional_callers].map(|callers| {
-            let mut server =
-                ServerConfig::builder_with_details(Arc::clone(&provider), Arc::new(AgreedTime))
-                    .with_safe_default_protocol_versions()
-                    .expect("the provider supports them")
-                    .with_client_cert_verifier(callers)
-                    .with_cert_resolver(key.clone());
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_safe_default_protocol_versions()
+                .expect("the provider supports them")
+                .with_client_cert_verifier(callers)
+                .with_cert_resolver(key.clone());
             // A resumed session would skip the check of the client's certificate.
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             Arc::new(server)
         });
-        let mut client = ClientConfig::builder_with_details(provider, Arc::new(AgreedTime))
+        let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider supports it")
             .dangerous()

@@ -82,6 +82,7 @@ impl Plan {
         }
         tokio::spawn(certificate::follow(self.certificates, node.security()));
         if let Some(provider) = self.provider {
+            provider.verifier.clocks.get_or_init(|| node.security().clocks().clone());
             tokio::spawn(provider.follow(listener.counters()));
         }
     }

@@ -22,7 +22,8 @@ pub(crate) fn await_expiry(fleet: &Fleet) {
     fleet.await_records("brief", "");
 }
 
-/// A library that sets a process's clock back by as many days as the file `days-behind` has bytes.
+/// A library that sets a process's clock back by as many days as the file `days-behind` has bytes, and forward by as
+/// many years as `years-ahead` has.
 pub(crate) fn build_clock(fleet: &Fleet) -> PathBuf {
     let library = fleet.dir("clocks.so");
     let flags = ["-std=gnu23", "-shared", "-fPIC", "-xc", "-", "-o"];
@@ -75,6 +76,28 @@ fn a_leader_whose_clock_is_outside_the_certificates_validity_keeps_serving() {
     fleet.kill("n1");
     fleet.feed("append first", "2\n");
     assert_eq!(fleet.run("read first"), "1\n2\n");
+}
+
+#[test]
+fn a_node_that_was_outvoted_by_wrong_clocks_admits_its_peers_once_those_are_corrected() {
+    let mut fleet = crate::security::secure_fleet(3, "--logs first", "");
+    let restart_two = |fleet: &mut Fleet| {
+        for name in ["n2", "n3"] {
+            fleet.kill(name);
+        }
+        std::fs::write(fleet.dir("years-ahead"), []).unwrap();
+        for name in ["n2", "n3"] {
+            start_with_own_clock(fleet, name, &format!("--tls-cert certs/{name}.crt"));
+        }
+        fleet.await_health();
+    };
+    restart_two(&mut fleet);
+    std::fs::write(fleet.dir("years-ahead"), [0; 20]).unwrap();
+    let at_n1 = format!("log list --timeout 2s --endpoints {}", fleet.addresses["n1"]);
+    eventually("n1 takes every certificate for expired", || !fleet.succeeds(&at_n1));
+
+    restart_two(&mut fleet);
+    fleet.feed(&format!("append first --endpoints {}", fleet.addresses["n1"]), "1\n");
 }
 
 /// Certificates are checked against the same date.

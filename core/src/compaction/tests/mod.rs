@@ -274,10 +274,10 @@ impl Logs for World {
 }
 
 impl Host for World {
-    fn dates(&self) -> Dates {
+    fn dates(&self) -> TimeBounds {
         let (right, other) =
             (self.now.get(), self.now.get().saturating_add_signed(self.skew.get()));
-        Dates { earliest: right.min(other), latest: right.max(other), is_confirmed: true }
+        TimeBounds::confirmed(right.min(other), right.max(other))
     }
 
     async fn room(&self) -> u64 {

@@ -7,7 +7,7 @@ use super::elections::Elections;
 use super::encoder::Encoder;
 use super::pace::Pace;
 use super::stages::Stages;
-use crate::clocks::{self, Agreement, Clocks};
+use crate::clocks::{self, Clocks, TimeBounds};
 use crate::frame::Lane;
 use crate::frame::message::Body;
 use crate::frame::v2::batch::BatchWriter;
@@ -31,16 +31,15 @@ pub(crate) struct Context {
     pub(crate) date: UnixSeconds,
     /// When that input came.
     pub(crate) dated_at: Nanos,
-    /// That date, or the peers' if they show it to be wrong. Segments are dated by the later of the two, and
-    /// expire by the earlier, because a replica may become its log's only one.
-    pub(crate) agreed_date: UnixSeconds,
     /// The node has asked its peers for the time since its start. Until then, it may be about to hear that its
     /// clock is wrong.
     pub(crate) is_clock_checked: bool,
     /// The peers' wall clocks.
     pub(crate) clocks: Clocks,
-    /// The node's, which also hears the peers that share no log with this shard.
-    agreement: Agreement,
+    /// The latest `Event::Time`, and when it came. The node also hears the peers that share no log with this shard.
+    node_time: Option<(TimeBounds, Nanos)>,
+    /// The milliseconds by which this node's clock is ahead of its peers'; negative if it is behind.
+    pub(crate) clock_offset: i64,
     /// When the next turn is due.
     pub(crate) deadline: Nanos,
     /// The caller's list, for the duration of one input.
@@ -76,10 +75,10 @@ impl Context {
             now,
             date: UnixSeconds(0),
             dated_at: now,
-            agreed_date: UnixSeconds(0),
             is_clock_checked: false,
             clocks: Clocks::default(),
-            agreement: Agreement::default(),
+            node_time: None,
+            clock_offset: 0,
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
@@ -94,53 +93,39 @@ impl Context {
 
     pub(crate) fn set_date(&mut self, date: UnixSeconds) {
         (self.date, self.dated_at) = (date, self.now);
-        self.correct_date();
     }
 
-    pub(crate) fn set_agreement(&mut self, agreement: Agreement) {
-        self.agreement = agreement;
-        self.correct_date();
+    pub(crate) fn set_node_time(&mut self, own: u64, bounds: Option<TimeBounds>) {
+        self.clock_offset = bounds.map_or(0, |bounds| bounds.offset(own));
+        self.node_time = bounds.map(|bounds| (bounds, self.now));
     }
 
-    fn correct_date(&mut self) {
-        self.agreed_date = self.peers_time().or(self.time()).map_or(self.date, |time| {
-            let correction = self.clocks.correction_by_peers(self.now, time);
-            UnixSeconds((time / 1000).saturating_add_signed(correction))
-        });
+    /// See [`clocks::NodeTime::bounds`]. `None` until the node has asked its peers.
+    pub(crate) fn node_time(&self) -> Option<TimeBounds> {
+        let (bounds, at) = self.node_time.filter(|_| self.is_clock_checked)?;
+        Some(bounds.after(self.now.since(at)))
+    }
+
+    /// The bounds for the records of any replica. They contain this node's own time, because a replica may become
+    /// its log's only one.
+    fn replica_time(&self) -> Option<TimeBounds> {
+        Some(self.node_time()?.including(self.time()?))
     }
 
     /// The date of a new segment, or 0 for none.
     pub(crate) fn segment_date(&self) -> UnixSeconds {
-        let is_unheard = self.lacks_peers_time() && self.clocks.0.is_empty();
-        if self.is_clock_checked && !is_unheard {
-            self.date.max(self.agreed_date)
-        } else {
-            UnixSeconds(0)
-        }
+        UnixSeconds(self.replica_time().map_or(0, TimeBounds::latest) / 1000)
     }
 
-    /// The cluster has other nodes, and none has told this one the time since its start.
-    pub(crate) fn lacks_peers_time(&self) -> bool {
-        self.topology.nodes.len() > 1 && self.peers_time().is_none()
-    }
-
-    /// See [`Agreement::peers_time`].
-    pub(crate) fn peers_time(&self) -> Option<u64> {
-        self.agreement.peers_time(self.now, self.time()?)
+    /// The date by which segments expire, or 0 if only running time counts.
+    pub(crate) fn expiry_date(&self) -> UnixSeconds {
+        UnixSeconds(self.replica_time().map_or(0, TimeBounds::earliest) / 1000)
     }
 
     /// This node's wall clock in milliseconds. It lags by less than a second.
     pub(crate) fn time(&self) -> Option<u64> {
         let time = self.date.0.saturating_mul(1000);
         (time > 0).then(|| clocks::advance(time, self.now.since(self.dated_at)))
-    }
-
-    /// See [`Clocks::offset`]. A shard without peers goes by those of its node.
-    pub(crate) fn clock_offset(&self) -> i64 {
-        self.time().map_or(0, |own| match self.clocks.0.is_empty() {
-            true => own.wrapping_sub(self.peers_time().unwrap_or(own)).cast_signed(),
-            false => self.clocks.offset(self.now, own),
-        })
     }
 
     /// How far the event loop is behind its deadline.

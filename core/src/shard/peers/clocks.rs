@@ -87,7 +87,7 @@ impl Peers<'_> {
     }
 
     pub(crate) fn clock_alarm(&self) -> Option<String> {
-        let offset = self.cx.clock_offset();
+        let offset = self.cx.clock_offset;
         let millis = Some(offset.unsigned_abs()).filter(|it| *it >= SKEW_MAX_MS)?;
         let units =
             [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];

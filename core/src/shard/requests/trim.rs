@@ -231,13 +231,7 @@ impl Requests<'_> {
         if let Some(seconds) = limits.seconds {
             let end = group.end_offset();
             let by_age = Retention { bytes: None, ..limits };
-            let mut date = self.cx.date.min(self.cx.agreed_date);
-            // No other replica votes, so only running time counts until a peer confirms the date.
-            let is_sole_voter = group.raft().membership().is_quorum(|it| it == self.cx.config.me);
-            if is_sole_voter && self.cx.lacks_peers_time() {
-                date = UnixSeconds(0);
-            }
-            let dated = group.segments().kept_from(&by_age, date);
+            let dated = group.segments().kept_from(&by_age, self.cx.expiry_date());
             let age = Nanos(seconds.saturating_mul(NANOS_PER_SECOND));
             let granule = group.log().granularity.millis.map_or(u64::MAX, |millis| {
                 millis.saturating_mul(1_000_000).max(age.0 / GRANULE_COUNT_MAX)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::journal::{Appended, Content};
 use crate::archive::Archived;
-use crate::clocks::Dates;
+use crate::clocks::TimeBounds;
 use crate::frame::client::{ArchivedTrimReply, TrimRequest};
 use crate::frame::code::TrimOutcome;
 use crate::id::{GroupId, Index, Nanos, UnixSeconds};
@@ -117,7 +117,7 @@ impl TrimHistory {
         self.archived.is_some()
     }
 
-    /// Dates the latest commits, and checks the age of the records that they have trimmed.
+    /// TimeBounds the latest commits, and checks the age of the records that they have trimmed.
     pub(crate) fn check_ages(&mut self, now: Nanos) {
         let start = self.latest();
         if self.age_min > Nanos(0)
@@ -190,10 +190,10 @@ pub(crate) fn date(swarm: &Swarm, node: Party, now: Nanos) -> UnixSeconds {
 }
 
 /// Asserts that the time which a node takes from all clocks ignores the one that is a month off.
-pub(crate) fn check_dates(dates: Dates, now: Nanos) {
+pub(crate) fn check_dates(dates: TimeBounds, now: Nanos) {
     let (right, error) = (START_DATE.0 + now.0 / 1_000_000_000, MONTH / 2);
     assert!(
-        dates.earliest / 1000 < right + error && dates.latest / 1000 > right - error,
+        dates.earliest() / 1000 < right + error && dates.latest() / 1000 > right - error,
         "one wrong clock sets a node's time"
     );
 }

@@ -5,7 +5,7 @@ use super::network::Party;
 use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::bugs::{self, Bug};
-use crate::clocks::{Clocks, Dates};
+use crate::clocks::{Clocks, TimeBounds};
 use crate::frame::Lane;
 use crate::id::Nanos;
 use crate::log::WriteId;
@@ -110,10 +110,7 @@ impl World<'_> {
                 Request::Report(report) => self.process(node).reports.unsent.push(report),
                 Request::ColdRead(read) => self.read_archive(node, read),
                 Request::Imported(result) => self.on_imported(node, result),
-                Request::Clocks(clocks) => {
-                    self.check_clocks(node, &clocks);
-                    self.renew_agreement(node, &clocks);
-                }
+                Request::Clocks(clocks) => self.merge_clocks(node, *clocks),
                 Request::Leadership(group, term, is_leader) => {
                     let mut rafts = self.process(node).shard.rafts();
                     let raft = rafts.find(|it| it.group() == group);
@@ -136,44 +133,36 @@ impl World<'_> {
         }
     }
 
-    /// Checks that one wrong clock does not move the node's agreed time either.
-    fn renew_agreement(&mut self, node: Party, clocks: &Clocks) {
-        let (now, own) = (self.now, trims::date(&self.swarm, node, self.now).0 * 1000);
+    /// Tombstones, tokens and certificates expire by a node's bounds, so one wrong clock must not move them.
+    fn merge_clocks(&mut self, node: Party, clocks: Clocks) {
+        let now = self.now;
+        let own = trims::date(&self.swarm, node, now).0 * 1000;
+        let voters = Vec::from_iter(self.nodes.iter().map(|machine| machine.id));
         // A machine that rejoins with a new id counts as two clocks until its last report has expired.
         let keeps_ids = self.operator.is_none();
         let process = self.process(node);
         let local = process.clock.local(now);
-        process.agreement = clocks.renew(local, own, process.agreement);
-        if process.agreement.agreed.is_some() && keeps_ids {
-            trims::check_dates(Dates::at(process.agreement.time(local, own)), now);
+        process.time.merge(local, own, clocks);
+        if let Some(bounds) = process.time.log_bounds(local, own, &voters) {
+            trims::check_dates(bounds, now);
         }
-        if let Some(time) = process.agreement.peers_time(local, own) {
-            trims::check_dates(Dates::at(own).including(Some(time)), now);
-        }
-    }
-
-    /// As in a real host, the shard gets the agreement just before a date and before the catalog.
-    pub(super) fn pass_agreement(&mut self, node: Party) {
-        // The agreement would hide a leader's trust in its own vote.
-        if !bugs::is_on(Bug::OneClockExpiresRecords) {
-            let now = self.now;
-            let process = self.process(node);
-            process.shard.step_event(
-                process.clock.local(now),
-                Event::Agreement(process.agreement),
-                &mut process.effects,
-            );
+        if let Some(bounds) = process.time.bounds(local, own) {
+            trims::check_dates(if keeps_ids { bounds } else { bounds.including(own) }, now);
         }
     }
 
-    /// Leases, tombstones and certificates expire by these readings, so one wrong clock must not move them.
-    fn check_clocks(&self, node: Party, clocks: &Clocks) {
-        let machine = &self.nodes[node];
-        let process = machine.process.as_ref().expect("the process is running");
-        let voters = Vec::from_iter(self.nodes.iter().map(|it| it.id));
-        let own = trims::date(&self.swarm, node, self.now).0 * 1000;
-        if let Some(dates) = clocks.dates(process.clock.local(self.now), machine.id, own, &voters) {
-            trims::check_dates(dates, self.now);
-        }
+    /// As in a real host, the shard gets the node's time just before a date and before the catalog.
+    pub(super) fn pass_time(&mut self, node: Party) {
+        let now = self.now;
+        let own = trims::date(&self.swarm, node, now).0 * 1000;
+        let process = self.process(node);
+        let local = process.clock.local(now);
+        // The peers' clocks would hide a leader's trust in its own vote.
+        let bounds = if bugs::is_on(Bug::OneClockExpiresRecords) {
+            Some(TimeBounds::of_one_clock(own))
+        } else {
+            process.time.bounds(local, own)
+        };
+        process.shard.step_event(local, Event::Time(own, bounds), &mut process.effects);
     }
 }

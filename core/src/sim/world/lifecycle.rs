@@ -7,6 +7,7 @@ use super::network::{Direction, Party};
 use super::node::{Process, config};
 use super::sharded::Export;
 use super::{DueTime, Ending, Event, World, all_groups};
+use crate::clocks::NodeTime;
 use crate::id::Nanos;
 use crate::log::recovery::DiskFault;
 use crate::router::Router;
@@ -132,7 +133,8 @@ impl World<'_> {
         shared_files.expect(shard.rafts().map(|raft| raft.group()));
         self.oracle.on_opened(node, &shard, &mut self.marks);
         let router = Router::new(self.shard, self.placement.clone());
-        let mut process = Process::new(self.now, shard, router, clock, &self.burst_swarm);
+        let time = NodeTime::new(self.nodes[node].id, self.nodes.len());
+        let mut process = Process::new(self.now, shard, router, clock, time, &self.burst_swarm);
         process.crash_countdown = self.nodes[node].next_crash_countdown.take();
         // Retention is checked once a second, so a third of the starts miss a check.
         process.catalog_at = self.now.after(Nanos::from_millis(hash(seed) % 1_500));

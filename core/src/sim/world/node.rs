@@ -15,7 +15,7 @@ use super::network::{Chunk, Party, StreamId};
 use super::packs::PackHost;
 use super::services::NodeServices;
 use crate::archive::{Import, Offer};
-use crate::clocks::Agreement;
+use crate::clocks::NodeTime;
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::RefusedReason;
@@ -116,7 +116,7 @@ pub(crate) struct Process {
     pub(crate) clock: Clock,
     /// When the process next reads the wall clock.
     pub(crate) date_at: Nanos,
-    pub(super) agreement: Agreement,
+    pub(super) time: NodeTime,
     /// When the process has read the catalog. Retention waits for that.
     pub(super) catalog_at: Nanos,
     /// Crash after this many more steps and effects.
@@ -140,6 +140,7 @@ impl Process {
         shard: Shard,
         router: Router,
         clock: Clock,
+        time: NodeTime,
         swarm: &Swarm,
     ) -> Self {
         Self {
@@ -160,7 +161,7 @@ impl Process {
                 0 => Nanos(u64::MAX),
                 _ => now,
             },
-            agreement: Agreement::default(),
+            time,
             catalog_at: now,
             crash_countdown: None,
             stop_by: None,

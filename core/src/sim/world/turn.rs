@@ -73,11 +73,11 @@ impl World<'_> {
         if self.process(node).date_at <= now {
             self.process(node).date_at = now.after(Nanos::from_millis(1_000));
             let date = trims::date(&self.swarm, node, now);
-            self.pass_agreement(node);
+            self.pass_time(node);
             self.step(node, Input::Date(date))?;
         }
         if self.process(node).catalog_at <= now {
-            self.pass_agreement(node);
+            self.pass_time(node);
             self.read_catalog(node);
         }
         let mut inbox = std::mem::take(&mut self.process(node).inbox);

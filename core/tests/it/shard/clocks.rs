@@ -1,8 +1,7 @@
 //! One node's wrong clock makes nothing expire early, and does not stop retention.
 
-use ringwood_core::clocks::{Agreement, Clocks, Dates};
+use ringwood_core::clocks::{Clocks, NodeTime, TimeBounds};
 use ringwood_core::id::{GroupId, Nanos};
-use ringwood_core::shard::Event;
 use ringwood_core::topology::Retention;
 
 use crate::support::{Cluster, id, ids};
@@ -30,12 +29,11 @@ fn start_after(cluster: &mut Cluster, seconds: usize) -> u64 {
 }
 
 /// The time for the log on a node, and the true time.
-fn dates(cluster: &mut Cluster, node: usize) -> (Option<Dates>, u64) {
+fn dates(cluster: &mut Cluster, node: usize) -> (Option<TimeBounds>, u64) {
     let (now, it) = (cluster.now, &mut cluster.nodes[node]);
     let right = 1_800_000_000_000 + now.0 / 1_000_000;
     let own = right.saturating_add_signed(it.clock_error.unwrap() * 1000);
-    let clocks = it.clocks.take().unwrap();
-    (clocks.dates(now, id(node), own, &ids(&[0, 1, 2])), right)
+    (it.time.as_ref().unwrap().log_bounds(now, own, &ids(&[0, 1, 2])), right)
 }
 
 #[test]
@@ -80,7 +78,7 @@ fn the_true_time_is_within_the_bounds_and_a_wrong_clock_raises_an_alarm() {
             cluster.run(12_000);
             for node in 0..count {
                 let (dates, right) = dates(&mut cluster, node);
-                let Dates { earliest, latest, .. } = dates.unwrap();
+                let (earliest, latest) = (dates.unwrap().earliest(), dates.unwrap().latest());
                 assert!((earliest..=latest).contains(&right));
                 assert_eq!(latest - earliest < 5_000, count == 3);
                 let has_alarm = !cluster.nodes[node].observe().alarms.is_empty();
@@ -132,8 +130,8 @@ fn certificates_go_by_most_clocks_and_in_a_tie_by_the_later_ones() {
         let (now, right) = (cluster.now, 1_800_000_000_000 + cluster.now.0 / 1_000_000);
         for (node, expected) in [(0, MONTH), (count - 1, 0)] {
             let own = right.saturating_add_signed(error(node) * 1000);
-            let clocks = cluster.nodes[node].clocks.as_ref().unwrap();
-            let found = clocks.correction(now, own);
+            let bounds = cluster.nodes[node].time.as_ref().unwrap().bounds(now, own).unwrap();
+            let found = bounds.latest().wrapping_sub(own).cast_signed() / 1000;
             assert!(
                 found.abs_diff(expected) < 5,
                 "{slow_count} of {count} are slow, and node {node} adds {found} s"
@@ -149,13 +147,13 @@ fn shown(now: Nanos, error: i64) -> u64 {
     (START + now.0 / 1_000_000).saturating_add_signed(error * 1000)
 }
 
-/// Renews an agreement with the errors of the node's own clock and of its peers'.
-fn renew(last: Agreement, now: Nanos, own: i64, peers: &[i64]) -> Agreement {
+/// Adds reports with these errors, in months. `own` is the error of the node's clock.
+fn hear(time: &mut NodeTime, now: Nanos, own: i64, peers: &[i64]) {
     let mut clocks = Clocks::default();
     for (at, error) in peers.iter().enumerate() {
-        clocks.add(now, id(1 + at), shown(now, *error), now);
+        clocks.add(now, id(1 + at), shown(now, error * MONTH), now);
     }
-    clocks.renew(now, shown(now, own), last)
+    time.merge(now, shown(now, own * MONTH), clocks);
 }
 
 /// The error of a time, in months.
@@ -166,50 +164,126 @@ fn error_of(time: u64, now: Nanos) -> i64 {
     months
 }
 
+const BEFORE: Nanos = Nanos::from_millis(50_000);
+const NOW: Nanos = Nanos::from_millis(3_600_000);
+
+fn errors_of(bounds: Option<TimeBounds>) -> Option<[i64; 2]> {
+    bounds.map(|bounds| [bounds.earliest(), bounds.latest()].map(|time| error_of(time, NOW)))
+}
+
 #[test]
-fn credentials_go_by_the_last_time_on_which_clocks_agreed_and_expiry_also_by_a_single_peer() {
-    let [before, now, later] = [50_000, 3_600_000, 7_200_000].map(Nanos::from_millis);
-    let none = Agreement::default();
-    for wrong in [-1, 1] {
-        let [right, disputed] = [0, wrong].map(|own| renew(none, before, own * MONTH, &[0]));
-        // The last agreement, the errors of the clocks, and those of the times for credentials and for expiry.
-        for (last, own, peers, expected) in [
-            (none, wrong, &[][..], (wrong, None)),
-            (right, wrong, &[], (0, Some(0))),
-            (disputed, wrong, &[], (wrong, Some(0))),
-            (none, 0, &[0], (0, Some(0))),
-            (none, 0, &[wrong], (0, Some(wrong))),
-            (none, wrong, &[0], (wrong, Some(0))),
-            (disputed, 0, &[wrong], (0, Some(wrong))),
-            (disputed, wrong, &[0, 0], (0, Some(0))),
-            (right, 0, &[wrong], (0, Some(wrong))),
-            (right, wrong, &[0], (0, Some(0))),
-            (right, wrong, &[wrong], (wrong, Some(wrong))),
-            (none, 0, &[0, wrong], (0, Some(0))),
-            (right, 0, &[wrong, wrong], (wrong, Some(wrong))),
-        ] {
-            let errors = Vec::from_iter(peers.iter().map(|it| it * MONTH));
-            let (it, shown) = (renew(last, now, own * MONTH, &errors), shown(later, own * MONTH));
-            let peers_error = it.peers_time(later, shown).map(|time| error_of(time, later));
-            let found = (error_of(it.time(later, shown), later), peers_error);
-            assert_eq!(found, expected, "{last:?} {own} {peers:?}");
+fn the_bounds_follow_the_current_reports_whatever_was_heard_before() {
+    // The errors of the node's clock and of its peers', and those of the bounds and of a timestamp.
+    for (own, peers, bounds, stamp) in [
+        (0, &[0][..], [0, 0], 0),
+        (0, &[1], [0, 1], 0),
+        (0, &[-1], [-1, 0], 0),
+        (-1, &[0], [-1, 0], -1),
+        (0, &[0, 1], [0, 0], 0),
+        (0, &[-1, 1], [0, 0], 0),
+        (1, &[0, 0], [0, 0], 0),
+        (-1, &[0, 0], [0, 0], 0),
+        (0, &[0, 1, 1], [0, 1], 0),
+    ] {
+        for (earlier_own, earlier_peers) in [(0, 0), (0, 240), (240, 240), (-1, -1)] {
+            let mut time = NodeTime::new(id(0), 5);
+            hear(&mut time, BEFORE, earlier_own, &[earlier_peers; 4]);
+            hear(&mut time, NOW, own, peers);
+            let shown = shown(NOW, own * MONTH);
+            let found = time.bounds(NOW, shown);
+            assert_eq!(errors_of(found), Some(bounds), "{own} {peers:?}");
+            assert_eq!(error_of(found.unwrap().nearest(shown), NOW), stamp, "{own} {peers:?}");
         }
     }
 }
 
 #[test]
-fn tokens_go_by_the_later_of_two_clocks_until_some_have_agreed() {
-    let [before, now] = [50_000, 3_600_000].map(Nanos::from_millis);
-    let none = Agreement::default();
-    let right = renew(none, before, 0, &[0]);
-    // The last agreement, the errors of the node's clock and of its only peer's, and the error of the result.
-    for (last, own, peer, expected) in
-        [(none, -1, 0, 0), (none, 0, -1, 0), (none, 0, 1, 1), (right, 0, 1, 0), (right, -1, 0, 0)]
-    {
-        let agreement = renew(last, now, own * MONTH, &[peer * MONTH]);
-        let time = agreement.latest_time(now, shown(now, own * MONTH));
-        assert_eq!(error_of(time, now), expected, "{last:?} {own} {peer}");
+fn a_node_that_hears_no_peer_trusts_only_a_clock_that_was_confirmed_and_not_set_since() {
+    // The errors when it last heard its peers, the present error of its clock, and whether that is trusted.
+    for (earlier_own, peers, own, is_trusted) in [
+        (0, &[0][..], 0, true),
+        (0, &[0, 1], 0, true),
+        (0, &[], 0, false),
+        (0, &[1], 0, false),
+        (0, &[-1], 0, false),
+        (0, &[1, 1], 0, false),
+        (0, &[0], 1, false),
+        (0, &[0], -1, false),
+        (1, &[1, 1], 0, false),
+    ] {
+        let mut time = NodeTime::new(id(0), 3);
+        hear(&mut time, BEFORE, earlier_own, peers);
+        hear(&mut time, NOW, own, &[]);
+        let shown = shown(NOW, own * MONTH);
+        let expected = is_trusted.then_some([own; 2]);
+        assert_eq!(errors_of(time.bounds(NOW, shown)), expected, "{earlier_own} {peers:?} {own}");
+        assert_eq!(errors_of(time.log_bounds(NOW, shown, &[id(0)])), expected);
+        // A paused machine is like one whose clock was set: its monotonic clock has not kept up.
+        assert_eq!(time.times_for_peers(NOW, shown), [shown; 2]);
+
+        time.set_node_count(1);
+        assert_eq!(time.bounds(NOW, shown), Some(TimeBounds::of_one_clock(shown)));
     }
+}
+
+#[test]
+fn a_peer_is_accepted_by_the_own_clock_unless_most_nodes_contradict_that_at_present() {
+    // The cluster's size, the errors of the node's clock and of its peers', and those of the two times.
+    for (node_count, own, peers, expected) in [
+        (2, 0, &[240][..], [240, 0]),
+        (3, 0, &[240], [240, 0]),
+        (3, -1, &[0], [0, -1]),
+        (3, -1, &[0, 0], [0, 0]),
+        (3, 0, &[0, 240], [0, 0]),
+        (4, 0, &[240, 240], [240, 0]),
+        (5, 0, &[240, 240], [240, 0]),
+        (5, 240, &[0, 0, 0], [0, 0]),
+    ] {
+        let mut time = NodeTime::new(id(0), node_count);
+        hear(&mut time, NOW, own, peers);
+        let times = time.times_for_peers(NOW, shown(NOW, own * MONTH));
+        assert_eq!(times.map(|time| error_of(time, NOW)), expected, "{node_count} {peers:?}");
+    }
+}
+
+#[test]
+fn a_sole_voter_also_goes_by_its_own_clock_and_a_node_without_links_by_its_peers() {
+    for own in [-1, 1] {
+        let mut time = NodeTime::new(id(0), 6);
+        hear(&mut time, NOW, own, &[0, 0]);
+        let of = |voters: &[usize]| {
+            errors_of(time.log_bounds(NOW, shown(NOW, own * MONTH), &ids(voters)))
+        };
+        assert_eq!(of(&[0]), Some([own.min(0), own.max(0)]));
+        assert_eq!(of(&[0, 1, 2]), Some([0, 0]));
+        assert_eq!(of(&[3, 4, 5]), Some([0, 0]));
+        assert_eq!(of(&[0, 4, 5]), None);
+    }
+}
+
+#[test]
+fn a_timestamp_ignores_a_small_difference_and_only_several_clocks_find_a_date_in_the_future() {
+    let bounds = TimeBounds::confirmed(50_000, 50_000);
+    let stamps = [40_000, 40_001, 59_999, 60_000].map(|own| bounds.nearest(own));
+    assert_eq!(stamps, [50_000, 40_001, 59_999, 50_000]);
+    assert_eq!([60_000, 60_001].map(|date| bounds.is_future(date)), [false, true]);
+    for bounds in [TimeBounds::of_one_clock(50_000), TimeBounds::unknown(50_000)] {
+        assert!(!bounds.is_future(u64::MAX));
+    }
+    assert_eq!(TimeBounds::unknown(50_000).earliest(), 0);
+}
+
+#[test]
+#[should_panic(expected = "the bounds are in order")]
+fn bounds_in_the_wrong_order_are_refused() {
+    let _ = TimeBounds::confirmed(2, 1);
+}
+
+/// The first node hears peers with the right time, with which its shard has no link.
+fn hear_on_another_shard(cluster: &mut Cluster, peer_count: usize) {
+    let node = &mut cluster.nodes[0];
+    let own = node.clock_error.unwrap() / MONTH;
+    hear(node.time.as_mut().unwrap(), cluster.now, own, &vec![0; peer_count]);
 }
 
 #[test]
@@ -221,8 +295,7 @@ fn a_sole_replica_counts_only_running_time_until_another_node_has_told_the_time(
         let limits = Retention { bytes: None, seconds: Some(20) };
         cluster.alter(GROUP, |log, _| log.retention = Some(limits));
         cluster.settle();
-        let agreement = renew(Agreement::default(), cluster.now, 0, &[0]);
-        cluster.nodes[0].tell(Event::Agreement(agreement));
+        hear_on_another_shard(&mut cluster, node_count - 1);
         cluster.fill(GROUP, 0..70);
         assert_eq!(start_after(&mut cluster, 8), 0);
 
@@ -234,41 +307,24 @@ fn a_sole_replica_counts_only_running_time_until_another_node_has_told_the_time(
 }
 
 #[test]
-fn an_agreement_ignores_a_jump_of_the_wall_clock_and_follows_a_small_step() {
-    let [before, now] = [50_000, 3_600_000].map(Nanos::from_millis);
-    let agreement = renew(Agreement::default(), before, 0, &[0, 0]);
-    for (step, expected) in [(MONTH, 0), (-10, 0), (-9, -9), (9, 9)] {
-        assert_eq!(agreement.time(now, shown(now, step)), shown(now, expected), "{step}");
-    }
-}
-
-#[test]
-fn only_the_bounds_of_a_single_clock_include_the_agreed_time() {
-    let confirmed = |earliest, latest| Dates { earliest, latest, is_confirmed: true };
-    assert_eq!(Dates::at(5).including(None), Dates::at(5));
-    assert_eq!(Dates::at(5).including(Some(2)), confirmed(2, 5));
-    assert_eq!(Dates::at(5).including(Some(9)), confirmed(5, 9));
-    assert_eq!(confirmed(5, 6).including(Some(9)), confirmed(5, 6));
-}
-
-#[test]
 fn a_shard_without_peers_expires_records_by_the_peers_of_its_node_and_raises_the_alarm() {
     for (before, after) in [(-MONTH, 0), (0, MONTH), (0, 0)] {
-        for peers in [&[0][..], &[0, 0]] {
-            let case = format!("{before}, then {after}, with {peers:?}");
-            let mut cluster = Cluster::new(1);
+        for peer_count in [1, 2] {
+            let case = format!("{before}, then {after}, with {peer_count} peers");
+            let mut cluster = Cluster::new(1 + peer_count);
+            cluster.nodes[0].clock_error = Some(before);
             cluster.create(&[0]);
             let limits = Retention { bytes: None, seconds: Some(20) };
             cluster.alter(GROUP, |log, _| log.retention = Some(limits));
             cluster.settle();
-            let agreement = renew(Agreement::default(), cluster.now, before, peers);
-            cluster.nodes[0].tell(Event::Agreement(agreement));
-            cluster.nodes[0].clock_error = Some(before);
+            hear_on_another_shard(&mut cluster, peer_count);
             cluster.run(2_000);
             cluster.fill(GROUP, 0..70);
             cluster.nodes[0].clock_error = Some(after);
-            assert_eq!(start_after(&mut cluster, 18), 0, "{case}");
-            assert_eq!(start_after(&mut cluster, 7), 70, "{case}");
+            for (seconds, start) in [(6, 0), (6, 0), (6, 0), (7, 70)] {
+                hear_on_another_shard(&mut cluster, peer_count);
+                assert_eq!(start_after(&mut cluster, seconds), start, "{case}");
+            }
             assert_eq!(cluster.nodes[0].observe().alarms.len(), usize::from(after != 0), "{case}");
         }
     }

@@ -137,10 +137,10 @@ fn retention_deletes_segments_by_size_or_by_age() {
         let mut bench = Bench::new();
         bench.retain(GroupId(LOG), retention);
         // The retention setting takes effect at the restart, so nothing is deleted before it.
-        bench.step(Input::Date(UnixSeconds(2_000_000)));
+        set_date(&mut bench, 2_000_000);
         bench.fill_to_segment(LOG, 3, 0, RECORD_SIZE);
         bench.restart();
-        bench.step(Input::Date(UnixSeconds(date)));
+        set_date(&mut bench, date);
         bench.turns(3_000);
         let first = bench.segments(LOG)[0];
         assert_eq!(first, kept, "{retention:?} at {date}");
@@ -174,10 +174,16 @@ fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
     assert!(bench.commits(LOG, 0, &record(100, 0)));
     for elapsed in (0..=1_500).step_by(300) {
         bench.restart();
-        bench.step(Input::Date(UnixSeconds(2_000_000 + elapsed)));
+        set_date(&mut bench, 2_000_000 + elapsed);
         bench.turns(3_000);
         assert_eq!(bench.fetch(LOG, 0).is_empty(), elapsed == 1_500, "at {elapsed} s");
     }
     assert_eq!(bench.client.last_fetch.first_offset, 1);
     assert_eq!(bench.segments(LOG), [0; 0]);
+}
+
+/// The scripted peers report no clocks, so the node's own clock counts.
+fn set_date(bench: &mut Bench, date: u64) {
+    bench.pass_time(date, 1);
+    bench.step(Input::Date(UnixSeconds(date)));
 }

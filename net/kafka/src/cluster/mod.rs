@@ -26,6 +26,7 @@ use ringwood_core::client::relay::OwnLeadership;
 use ringwood_core::id::{ClusterId, GroupId, NodeId};
 use ringwood_core::topology::Topology;
 use ringwood_net::client::Client;
+use ringwood_net::clock::NodeClocks;
 use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::watch;
 
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     topology: watch::Receiver<Arc<Topology>>,
     racks: watch::Receiver<BTreeMap<NodeId, String>>,
     leadership: LeadershipWatch,
+    clocks: NodeClocks,
     /// Counts DeleteTopics requests. After one, a thread's client may know a name's former log.
     deletions: AtomicU64,
     starts: Mutex<starts::Starts>,
@@ -63,6 +65,7 @@ impl Shared {
             topology: node.watch_topology(),
             racks: node.watch_racks(),
             leadership: node.watch_leadership(),
+            clocks: node.security().clocks().clone(),
             deletions: AtomicU64::new(0),
             starts: Mutex::default(),
             changed_at: Mutex::default(),
@@ -132,9 +135,8 @@ impl Cluster {
         &self.counters
     }
 
-    /// Its holder may compare a batch with stored records.
-    pub(crate) fn comparisons(&self) -> &tokio::sync::Mutex<()> {
-        &self.comparisons
+    pub(crate) fn clocks(&self) -> &NodeClocks {
+        &self.shared.clocks
     }
 
     /// `None` unless this node leads the log.

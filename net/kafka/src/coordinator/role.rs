@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 use ringwood_core::id::Nanos;
 use ringwood_core::topology::{Level, era_of};
 use ringwood_net::LeadershipWatch;
 use ringwood_net::client::AppendError;
 use ringwood_net::client::admin::LogOptions;
 use ringwood_net::clock;
-use ringwood_net::node::observe::NodeClocks;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -62,13 +61,12 @@ pub(crate) struct Coordinator {
     pub(super) counters: Arc<Counters>,
     pub(super) log: Arc<ServerLog>,
     pub(super) leadership: LeadershipWatch,
-    clocks: NodeClocks,
     pub(super) topics: RefCell<Topics>,
     role: watch::Sender<Role>,
     /// When it began to take the role over.
     began_at: Cell<Option<Instant>>,
     /// The last known time of the log's replicas, and when that was.
-    dates: Cell<Option<(Dates, Nanos)>>,
+    dates: Cell<Option<(TimeBounds, Nanos)>>,
     pub(super) groups: RefCell<Groups>,
     /// Signalled when a request waits for the loop.
     work: Notify,
@@ -104,7 +102,6 @@ impl Coordinator {
         counters: Arc<Counters>,
         log: Arc<ServerLog>,
         leadership: LeadershipWatch,
-        clocks: NodeClocks,
     ) -> Self {
         Self {
             cluster,
@@ -112,7 +109,6 @@ impl Coordinator {
             counters,
             log,
             leadership,
-            clocks,
             topics: RefCell::default(),
             role: watch::Sender::default(),
             began_at: Cell::default(),
@@ -245,7 +241,7 @@ impl Coordinator {
     fn read_clocks(&self) -> Option<()> {
         let (topology, now) = (self.cluster.topology(), clock::now());
         let log = topology.logs.get(&self.cluster.client().log_id(LOG)?)?;
-        self.dates.set(Some((self.clocks.dates(&log.voters)?, now)));
+        self.dates.set(Some((self.cluster.clocks().log_bounds(&log.voters)?, now)));
         Some(())
     }
 
@@ -320,16 +316,16 @@ impl Coordinator {
     }
 
     /// Nothing expires by its date until the clocks are known.
-    fn dates(&self) -> Dates {
+    fn dates(&self) -> TimeBounds {
         match self.dates.get() {
             Some((dates, at)) => dates.after(clock::now().since(at)),
-            None => Dates { earliest: 0, ..Dates::at(transaction::now().cast_unsigned()) },
+            None => TimeBounds::unknown(transaction::now().cast_unsigned()),
         }
     }
 
     /// The date of a change to a transaction.
     pub(super) fn now(&self) -> i64 {
-        self.dates().latest.cast_signed()
+        self.dates().latest().cast_signed()
     }
 
     /// From now on, requests wait for the groups.

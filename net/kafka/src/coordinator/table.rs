@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use ringwood_core::bugs::{self, Bug};
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 use ringwood_core::id::{GroupId, UnixSeconds};
 
 use super::backlog::Backlog;
@@ -77,7 +77,7 @@ pub(super) struct Refusal {
 /// What decides whether offsets are still needed.
 pub(super) struct Sweep<'a> {
     pub(super) now: Instant,
-    pub(super) dates: Dates,
+    pub(super) dates: TimeBounds,
     pub(super) retention: Option<Duration>,
     pub(super) is_deleted: &'a dyn Fn(GroupId) -> bool,
 }
@@ -121,14 +121,14 @@ impl Group {
         let idle_since = sweep.retention.and_then(|retention| {
             let is_idle = unused_for >= retention.min(IDLE_TIME_MIN);
             let date =
-                UnixSeconds((sweep.dates.latest / 1000).saturating_sub(unused_for.as_secs()));
+                UnixSeconds((sweep.dates.latest() / 1000).saturating_sub(unused_for.as_secs()));
             let is_right = |it: &UnixSeconds| !sweep.dates.is_future(it.0.saturating_mul(1000));
             self.idle_since.filter(is_right).or(is_idle.then_some(date))
         });
         self.membership.needs_saving |= idle_since != self.idle_since;
         self.idle_since = idle_since;
         let idle_for =
-            idle_since.map(|since| (sweep.dates.earliest / 1000).saturating_sub(since.0));
+            idle_since.map(|since| (sweep.dates.earliest() / 1000).saturating_sub(since.0));
         idle_for.map(Duration::from_secs) > sweep.retention
             || self.offsets.all().is_empty() && unused_for >= UNUSED_LIFETIME
     }

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use ringwood_net::client::Client;
-use ringwood_net::node::observe::NodeClocks;
 use ringwood_net::{LeadershipWatch, Node};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -39,7 +38,6 @@ pub(crate) struct Common {
     ports: Vec<Arc<Port>>,
     options: Options,
     node: Arc<cluster::Shared>,
-    clocks: NodeClocks,
     gate: Gate,
     budget: Budget,
     throttle: Throttle,
@@ -71,7 +69,6 @@ impl Common {
             node: Arc::new(cluster::Shared::new(node, &ports[0])?),
             ports,
             options,
-            clocks: node.clocks(),
             gate: Gate::new(node.security(), tokens, Arc::clone(&counters)),
             budget,
             throttle: Throttle::new(Arc::clone(&counters.throttling), Arc::clone(&log)),
@@ -125,7 +122,6 @@ impl Broker {
             common.counters(),
             Arc::clone(&common.log),
             leadership,
-            common.clocks.clone(),
         );
         Self { common, cluster, coordinator, parts: Rc::default(), stopping, first_thread }
     }

@@ -9,7 +9,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use ringwood_core::catalog::access::Certificate;
-use ringwood_net::clock;
 use ringwood_net::security::audit::{Actor, Kind};
 use ringwood_net::security::{Principal, Security};
 
@@ -105,7 +104,7 @@ async fn check(
 fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Response> {
     let cause = match security.policy().is_revoked(certificate.id) {
         true => certificate.id.refusal(),
-        false if certificate.has_lapsed(clock::agreed_date()) => {
+        false if certificate.has_lapsed(security.clocks().latest_date()) => {
             "the certificate has expired".into()
         }
         false if security.has_lost_ca(&certificate) => {

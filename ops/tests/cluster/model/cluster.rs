@@ -8,6 +8,7 @@ use ringwood_core::bugs::Bug;
 use ringwood_testing::{Fleet, current, skip_journal_fill, start};
 
 use super::Mix;
+use crate::clocks::build_clock;
 use crate::compat::release;
 use crate::full_disk::Mounted;
 
@@ -17,6 +18,8 @@ pub(super) struct Cluster {
     pub(super) nodes: Mounted,
     brokers: Vec<String>,
     bug: Option<Bug>,
+    /// The library that lets files in a node's [view](Self::view) change its wall clock.
+    clock: PathBuf,
 }
 
 /// `MODEL_BINARY` tests another build, such as a release.
@@ -56,7 +59,8 @@ impl Cluster {
 
     fn of(nodes: Mounted, brokers: &[String], bug: Option<Bug>) -> Self {
         let brokers = brokers.into();
-        let mut it = Self { nodes, brokers, bug };
+        let clock = build_clock(&nodes.fleet);
+        let mut it = Self { nodes, brokers, bug, clock };
         for name in Vec::from_iter(it.fleet().addresses.keys().cloned()) {
             it.serve(&name);
         }
@@ -101,7 +105,9 @@ impl Cluster {
         let log = File::options().create(true).append(true).open(fleet.dir("server.log"));
         skip_journal_fill(&fleet.dir(name));
         let view = self.view(name);
-        let served = start(self.command(&args).current_dir(view).stderr(log.unwrap()));
+        let mut serve = self.command(&args);
+        let served =
+            start(serve.env("LD_PRELOAD", &self.clock).current_dir(view).stderr(log.unwrap()));
         self.fleet().running.insert(name.into(), served);
     }
 

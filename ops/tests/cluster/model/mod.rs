@@ -81,6 +81,8 @@ struct Mix {
     sharing: bool,
     kills: bool,
     pauses: bool,
+    /// One node's wall clock is wrong for a while.
+    wrong_clocks: bool,
     full_disks: bool,
     /// It is never drawn. The nodes and the restores run with it.
     bug: Option<Bug>,
@@ -144,6 +146,7 @@ impl Mix {
             upgrade: odds(25).then_some(UPGRADED_RELEASES[seed as usize % UPGRADED_RELEASES.len()]),
             kills: odds(70),
             pauses: odds(50),
+            wrong_clocks: seed % 3 != 1 && bug.is_none(),
             full_disks: odds(30),
             large: odds(70),
             tiering: seed % 3 != 2,

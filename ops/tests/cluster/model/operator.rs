@@ -38,6 +38,8 @@ use crate::tiering::Outage;
 enum Fault {
     Killed(String),
     Paused(String),
+    /// With the file that sets the clock.
+    WrongClock(PathBuf),
     Filled(Vec<PathBuf>),
     Hung(Frozen),
     Archive(Outage),
@@ -232,6 +234,7 @@ impl<'a> Operator<'a> {
             _ if self.fault.is_some() => return,
             0 if mix.kills => Count::KillsOfAll,
             1..3 if mix.kills => Count::Kills,
+            4 if mix.wrong_clocks && self.old_nodes.is_empty() => Count::WrongClocks,
             3..5 if mix.pauses => Count::Pauses,
             6 if has_disks && self.old_nodes.is_empty() => Count::HungDisks,
             5..7 if has_disks => Count::FullDisks,
@@ -267,6 +270,13 @@ impl<'a> Operator<'a> {
                 self.world.note(format_args!("pause {name}"));
                 fleet.signal(&name, Signal::STOP);
                 Fault::Paused(name)
+            }
+            Count::WrongClocks => {
+                let error = pick(&mut self.rng, &["days-behind", "years-ahead"]);
+                self.world.note(format_args!("set the clock of {name} to 30 {error}"));
+                let file = self.cluster.view(&name).join(error);
+                std::fs::write(&file, [0; 30]).unwrap();
+                Fault::WrongClock(file)
             }
             Count::HungDisks => {
                 self.world.note("hang a disk");
@@ -306,6 +316,7 @@ impl<'a> Operator<'a> {
             Fault::StaleStore(_copy) => self.show_store(),
             Fault::StalledConsumers(connections) => drop(connections),
             Fault::Hung(disk) => drop(disk),
+            Fault::WrongClock(file) => std::fs::remove_file(file).unwrap(),
             Fault::Killed(name) => self.serve(&name),
             Fault::Paused(name) => self.cluster.fleet().signal(&name, Signal::CONT),
             Fault::Filled(files) => files.iter().for_each(|it| std::fs::remove_file(it).unwrap()),

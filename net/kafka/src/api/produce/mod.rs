@@ -20,8 +20,7 @@ use kafka_protocol::messages::produce_response::{PartitionProduceResponse, Topic
 use ringwood_core::client::relay::{OwnLeadership, RefusedReuse, Relay};
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
 use ringwood_core::topology::Level;
-use ringwood_net::client::AppendError;
-use ringwood_net::clock;
+use ringwood_net::client::{AppendError, PendingBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
@@ -278,7 +277,7 @@ impl<'a, O: Origin> Producer<'a, O> {
         let (position, relay) = admitted?;
 
         rules.check_size(size)?;
-        let now = clock::agreed_millis().cast_signed();
+        let now = cluster.clocks().timestamp().cast_signed();
         let covered_size = if self.is_covered { size } else { 0 };
         let mut charge = pool.charge(&owner, size - covered_size);
         let level = cluster.topology().level;

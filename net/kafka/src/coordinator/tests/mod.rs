@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
@@ -210,11 +210,10 @@ impl Rig {
             self.groups.expire_members(self.now);
             self.groups.sweep(&Sweep {
                 now: self.now,
-                dates: Dates {
-                    earliest: self.date.0 * 1000,
-                    latest: (self.date.0 + self.clock_lead) * 1000,
-                    is_confirmed: true,
-                },
+                dates: TimeBounds::confirmed(
+                    self.date.0 * 1000,
+                    (self.date.0 + self.clock_lead) * 1000,
+                ),
                 retention: self.retention,
                 is_deleted: &|log| Some(log) == self.deleted_log,
             });

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Instant;
 
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
 use ringwood_net::client::{Ticket, TransactionStep};
@@ -517,10 +517,10 @@ impl Groups {
     /// Aborts the transactions that have exceeded their timeout, and returns their ids.
     pub(in crate::coordinator) fn expire_transactions(
         &mut self,
-        dates: Dates,
+        dates: TimeBounds,
         now: Instant,
     ) -> Vec<String> {
-        let (mut due, latest) = (Vec::new(), dates.latest.cast_signed());
+        let (mut due, latest) = (Vec::new(), dates.latest().cast_signed());
         for (id, it) in &mut self.transactions.unfinished {
             if it.started_at.is_some_and(|at| dates.is_future(at.cast_unsigned())) {
                 it.started_at = Some(latest);
@@ -529,7 +529,7 @@ impl Groups {
             let progress = self.transactions.active.get_mut(id).expect("it is unfinished");
             let watched = now - *progress.watched_since.get_or_insert(now);
             let deadline = it.started_at.map(|at| at + Millis::from(it.timeout));
-            let is_late = deadline <= Some(dates.earliest.cast_signed())
+            let is_late = deadline <= Some(dates.earliest().cast_signed())
                 || watched.as_millis() as Millis >= it.timeout.into();
             if it.state == State::Ongoing && is_late {
                 due.push((id.clone(), it.producer));
@@ -540,8 +540,8 @@ impl Groups {
     }
 
     /// Visits the next few ids, and forgets those that have been idle for long. Returns how many.
-    pub(in crate::coordinator) fn sweep_transactions(&mut self, dates: Dates) -> usize {
-        let (now, mut misdated) = (dates.earliest.cast_signed(), Vec::new());
+    pub(in crate::coordinator) fn sweep_transactions(&mut self, dates: TimeBounds) -> usize {
+        let (now, mut misdated) = (dates.earliest().cast_signed(), Vec::new());
         let table = &mut self.transactions;
         let (start, mut expired) = (table.swept.take(), Vec::new());
         for (count, (id, it)) in (1..=SWEEP_COUNT).zip(table.finished.after(start.as_deref())) {
@@ -560,7 +560,7 @@ impl Groups {
                 table.swept = Some(id.into());
             }
         }
-        let latest = dates.latest.cast_signed();
+        let latest = dates.latest().cast_signed();
         for id in misdated {
             // If the id is busy, a later sweep corrects it.
             _ = self.update(&id, latest, |it| {

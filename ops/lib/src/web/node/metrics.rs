@@ -21,6 +21,7 @@ use ringwood_core::frame::code::{ReplicaState, Stage, TimeoutReason};
 use ringwood_core::gossip::State;
 use ringwood_core::id::Nanos;
 use ringwood_core::id::NodeId;
+use ringwood_core::id::UnixSeconds;
 use ringwood_core::shard::observe::Cause;
 use ringwood_core::shard::observe::{ElectionCause, Histogram, Observation, PeerObservation};
 use ringwood_core::shard::readiness;
@@ -62,6 +63,7 @@ pub(super) struct Scrape {
     pub(super) certificates: Option<Expiries>,
     pub(super) findings: Findings,
     pub(super) is_certificate_refused: bool,
+    pub(super) date: UnixSeconds,
 }
 
 impl Collector for Scrape {
@@ -139,7 +141,7 @@ impl Scrape {
         let kinds = || [("node", own)].into_iter().chain(ca.map(|it| ("ca", it))).chain(listener.map(|it| ("listener", it)));
         let times = kinds().map(|(kind, it)| (kind, it.at));
         out.gauges("certificate_expiry_time_seconds", "When the certificate expires, in Unix time.", "kind", times)?;
-        let now = ringwood_net::clock::agreed_date().0.cast_signed();
+        let now = self.date.0.cast_signed();
         let are_near = kinds().map(|(kind, it)| (kind, u64::from(it.is_near(now))));
         out.gauges("certificate_expires_soon", "Whether 'ringwood status' warns of its expiry.", "kind", are_near)
     }
@@ -496,6 +498,7 @@ mod tests {
             certificates: Some(Expiries::new((0, 1), [(0, 1)])),
             findings: Findings::default(),
             is_certificate_refused: false,
+            date: UnixSeconds(0),
             revoked_count: 0,
             id: NodeId(1),
             name: "n1".into(),

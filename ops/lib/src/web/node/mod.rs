@@ -217,6 +217,7 @@ async fn metrics(
         revoked_count: context.security.policy().revoked_certificates().len(),
         certificates: context.security.expiries(),
         findings: context.security.findings(),
+        date: context.security.clocks().date(),
         is_certificate_refused: context.security.certificate_alarm().is_some(),
     };
     Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], scrape.text()).into_response())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 
 use ringwood_core::limits::{RECORD_SIZE_MAX, TRANSACTION_COUNT_MAX};
 
@@ -117,7 +117,7 @@ impl Rig {
     }
 
     fn check_ages(&mut self, earliest: Millis, latest: Millis, uptime: u64) {
-        let dates = Dates { earliest: earliest as u64, latest: latest as u64, is_confirmed: true };
+        let dates = TimeBounds::confirmed(earliest as u64, latest as u64);
         self.groups.expire_transactions(dates, self.began + Duration::from_millis(uptime));
         self.groups.sweep_transactions(dates);
         self.settle();

@@ -8,7 +8,7 @@
 
 use fastrand::Rng;
 
-use ringwood_core::clocks::Dates;
+use ringwood_core::clocks::TimeBounds;
 
 use super::*;
 
@@ -254,7 +254,9 @@ impl World {
     pub(super) fn pass(&mut self, time: Millis) {
         self.now += time;
         for coordinator in self.coordinators.values_mut() {
-            coordinator.groups.expire_transactions(Dates::at(self.now as u64), self.began);
+            coordinator
+                .groups
+                .expire_transactions(TimeBounds::of_one_clock(self.now as u64), self.began);
         }
     }
 

@@ -1,0 +1,89 @@
+//! Shares a node's [`NodeTime`] between its threads, and reads the system clocks for it.
+
+use std::sync::{Arc, Mutex};
+
+use ringwood_core::clocks::{Clocks, NodeTime, TimeBounds};
+use ringwood_core::id::{NodeId, UnixSeconds};
+use ringwood_core::shard::Event;
+
+use super::{date_millis, now};
+use crate::threading::lock;
+
+/// A handle to what one node knows of the time. Times are in milliseconds since 1970.
+#[derive(Clone, Debug)]
+pub struct NodeClocks(Arc<Mutex<NodeTime>>);
+
+/// The clock of a process that hears no peer, such as a client.
+impl Default for NodeClocks {
+    fn default() -> Self {
+        Self::new(NodeId::default(), 1)
+    }
+}
+
+impl NodeClocks {
+    pub(crate) fn new(me: NodeId, node_count: usize) -> Self {
+        Self(Arc::new(Mutex::new(NodeTime::new(me, node_count))))
+    }
+
+    pub(crate) fn set_node_count(&self, node_count: usize) {
+        lock(&self.0).set_node_count(node_count);
+    }
+
+    pub(crate) fn merge(&self, readings: Clocks) {
+        lock(&self.0).merge(now(), date_millis(), readings);
+    }
+
+    /// The node's own time, and its [bounds](NodeTime::bounds) at that moment.
+    fn read(&self) -> (u64, Option<TimeBounds>) {
+        let time = lock(&self.0);
+        let own = date_millis();
+        (own, time.bounds(now(), own))
+    }
+
+    pub(crate) fn are_known(&self) -> bool {
+        self.read().1.is_some()
+    }
+
+    /// The event that gives a shard the present time.
+    pub(crate) fn event(&self) -> Event<'static> {
+        let (own, bounds) = self.read();
+        Event::Time(own, bounds)
+    }
+
+    /// See [`NodeTime::log_bounds`].
+    #[must_use]
+    pub fn log_bounds(&self, voters: &[NodeId]) -> Option<TimeBounds> {
+        lock(&self.0).log_bounds(now(), date_millis(), voters)
+    }
+
+    /// See [`NodeTime::times_for_peers`].
+    pub(crate) fn times_for_peers(&self) -> [u64; 2] {
+        lock(&self.0).times_for_peers(now(), date_millis())
+    }
+
+    /// The time by which tokens and users' certificates expire.
+    #[must_use]
+    pub fn latest(&self) -> u64 {
+        let (own, bounds) = self.read();
+        bounds.map_or(own, TimeBounds::latest)
+    }
+
+    /// [`Self::latest`] in seconds.
+    #[must_use]
+    pub fn latest_date(&self) -> UnixSeconds {
+        UnixSeconds(self.latest() / 1000)
+    }
+
+    /// The time for timestamps and warnings: the node's own, unless most clocks show it to be wrong.
+    #[must_use]
+    pub fn timestamp(&self) -> u64 {
+        let (own, bounds) = self.read();
+        bounds.map_or(own, |bounds| bounds.nearest(own))
+    }
+
+    /// [`Self::timestamp`] in seconds.
+    #[must_use]
+    pub fn date(&self) -> UnixSeconds {
+        UnixSeconds(self.timestamp() / 1000)
+    }
+}
