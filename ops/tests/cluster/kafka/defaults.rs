@@ -136,7 +136,7 @@ fn the_synonyms_of_a_setting_show_what_a_reset_would_bring() {
     assert_eq!(set_for_all(&mut raw, &[("log.retention.ms", "3600000")]), 0);
     raw.create("own", 1, 1, &[("retention.ms", "604800000")]);
     raw.create("plain", 1, 1, &[]);
-    let request = kafka_protocol::messages::MetadataRequest::default();
+    let request = MetadataRequest::default();
     let id = raw.call(9, &request).brokers[0].node_id.0.to_string();
     let mut synonyms = |kind: i8, name: &str, key: &str, is_wanted: bool| {
         let resource = DescribeConfigsResource::default()
@@ -150,7 +150,8 @@ fn the_synonyms_of_a_setting_show_what_a_reset_would_bring() {
             found.map(|it| format!("{}={} {}", it.name, it.value.as_ref().unwrap(), it.source));
         Vec::from_iter(found)
     };
-    let all = ["retention.ms=604800000 1", "log.retention.ms=3600000 3", "log.retention.ms=-1 5"];
+    let all =
+        ["retention.ms=604800000 1", "log.retention.ms=3600000 3", "log.retention.hours=-1 5"];
     assert_eq!(synonyms(TOPIC, "own", "retention.ms", true), all);
     assert_eq!(synonyms(TOPIC, "plain", "retention.ms", true), all[1..]);
     assert_eq!(synonyms(BROKER, &id, "log.retention.ms", true), all[1..]);

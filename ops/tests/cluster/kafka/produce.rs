@@ -5,7 +5,6 @@ use std::time::Duration;
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataRequest, ProduceRequest};
 use kafka_protocol::records::{Record, TimestampType};
-use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::batches::sequenced;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
 use ringwood_testing::{Fleet, eventually, tempdir, unused_address};
@@ -210,7 +209,7 @@ fn a_batch_with_a_stored_sequence_gets_the_answer_of_its_first_attempt() {
     raw.create("stamped", 1, 1, &[("message.timestamp.type", "LogAppendTime")]);
     let mut send = |topic: &str, record: Record| {
         // Each attempt is stamped with another millisecond.
-        std::thread::sleep(std::time::Duration::from_millis(2));
+        std::thread::sleep(Duration::from_millis(2));
         let reply = raw.produce(topic, 0, record);
         assert_eq!(reply.error_code, 0);
         (reply.base_offset, reply.log_append_time_ms)

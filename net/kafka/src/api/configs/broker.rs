@@ -5,7 +5,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use ringwood_core::topology::{Level, TopicDefault};
 use ringwood_net::client::admin::Change;
 
-use super::{entry, synonym};
+use super::{built_in_synonym, entry};
 use crate::cluster::Cluster;
 use crate::cluster::survey::broker_id;
 use crate::coordinator::{SESSION_TIMEOUTS, heartbeat_interval};
@@ -14,7 +14,7 @@ use crate::security::access::User;
 use crate::topic::names::OFFSETS_TOPIC;
 use crate::topic::settings::{self, Kind, Settings};
 use crate::wire::request::Edit;
-use crate::wire::{Code, Error, SOURCE_DEFAULT};
+use crate::wire::{Code, Error};
 
 const SOURCE_BROKER: i8 = 2;
 const RATES: [&str; 2] =
@@ -143,7 +143,7 @@ pub(super) fn broker_entries(
     });
     let shared = super::defaults::entries(topology.topic_defaults).map(|entry| {
         let built_in = hidden.iter().filter(|(name, ..)| *name == entry.name.as_str());
-        let synonyms = built_in.map(|(name, value, _)| synonym(name, value, SOURCE_DEFAULT));
+        let synonyms = built_in.map(|(name, value, _)| built_in_synonym(name, value));
         let synonyms = synonyms.collect();
         entry.with_synonyms(synonyms)
     });

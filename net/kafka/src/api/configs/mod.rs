@@ -11,6 +11,7 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{AlterConfigsResponse, DescribeConfigsResponse};
 use ringwood_core::catalog::in_sync_warning;
+use ringwood_core::topology::TopicDefault;
 use ringwood_net::client::admin::LogOptions;
 
 use crate::cluster::Cluster;
@@ -40,6 +41,12 @@ fn synonym(name: &str, value: &str, source: i8) -> DescribeConfigsSynonym {
     synonym.with_value(Some(text(value))).with_source(source)
 }
 
+/// As in Kafka, the built-in retention time has the name of the setting in hours. It is -1 in any unit.
+fn built_in_synonym(name: &str, value: &str) -> DescribeConfigsSynonym {
+    let is_retention_time = name == TopicDefault::RetentionMs.name();
+    synonym(if is_retention_time { "log.retention.hours" } else { name }, value, SOURCE_DEFAULT)
+}
+
 /// The values that a topic's setting can take, from the one in effect to the built-in default.
 fn topic_synonyms(
     set: &Settings,
@@ -50,7 +57,7 @@ fn topic_synonyms(
     let own = set.get(name).map(|value| synonym(name, value, SOURCE_TOPIC));
     let copied = settings::defaults::copied(set, name);
     let copied = copied.map(|value| synonym(broker_name, value, SOURCE_CLUSTER));
-    let built_in = built_in.map(|value| synonym(broker_name, value, SOURCE_DEFAULT));
+    let built_in = built_in.map(|value| built_in_synonym(broker_name, value));
     [own, copied, built_in].into_iter().flatten().collect()
 }
 
