@@ -5,7 +5,7 @@ mod command;
 use std::process::ExitCode;
 
 use ringwood_ops::cli::exit::{Exit, Failure};
-use ringwood_ops::cli::{logging, output, panics, runtime, streams};
+use ringwood_ops::cli::{logging, output, panics, refusal, runtime, streams};
 use ringwood_ops::{backup, remote, web};
 use rustix::fs::Mode;
 
@@ -83,7 +83,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Verb::Check(args) => check::run(args, &global).await,
         Verb::Doctor(args) => doctor::run(&args, &global),
         Verb::Init(args) => init::run(args, &global).await,
-        Verb::Serve(args) => serve::run(*args).await,
+        Verb::Serve(args) => serve::run(*args).await.map_err(refusal::name_thread_limit),
         Verb::Inspect(args) => inspect::run(&args, &global),
         Verb::Verify(args) => verify::run(&args, &global).await,
         Verb::Dump(args) => dump::run(&args, &global),

@@ -55,6 +55,15 @@ impl Settings {
         (asked > limit).then(|| format!("the memory settings allow {asked}MiB, but the machine, the cgroup or the process's limits allow only {limit}MiB, so the kernel may kill the node; fix: lower or remove --memory, --read-cache and --client-memory"))
     }
 
+    /// Warns of a limit below the least that the node needs. With a total, `divide` and `warning` cover that.
+    pub(super) fn shortage(&self, shard_count: usize) -> Option<String> {
+        if self.total.is_some() || self.warning().is_some() {
+            return None;
+        }
+        let cause = Self { total: Some(self.available?), ..*self }.divide(shard_count).err()?;
+        Some(format!("the kernel may kill the node under load, because its limit on {cause}"))
+    }
+
     /// As `divide`, but a total that has become too small for the shards gives each use its least.
     pub(super) fn divide_or_least(&self, shard_count: usize) -> Shares {
         let least = Self { total: None, available: self.total, ..*self };

@@ -6,6 +6,12 @@ use std::panic;
 use std::thread;
 use std::time::Duration;
 
+use super::exit::{Exit, Failure};
+use super::{logging, refusal, streams};
+
+/// How tokio's panic begins if it cannot start a thread for a blocking call. It has no way to return that error.
+const NO_THREAD: &str = "OS can't spawn worker thread";
+
 /// Time allowed for printing a panic and its backtrace.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -17,7 +23,15 @@ thread_local! {
 pub fn abort_on_panic(exempt: &'static [&str]) {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if thread::current().name().is_some_and(|name| exempt.contains(&name)) {
+        let is_exempt = thread::current().name().is_some_and(|name| exempt.contains(&name));
+        if let Some(cause) = info.payload_as_str().and_then(|it| it.strip_prefix(NO_THREAD)) {
+            let failure = Failure::new(Exit::Refused, format!("cannot start a thread{cause}"));
+            logging::final_error(&refusal::name_thread_limit(failure));
+            if !is_exempt {
+                streams::flush();
+                std::process::exit(Exit::Refused as i32);
+            }
+        } else if is_exempt {
             // Queued, so that a full pipe cannot block the thread.
             super::output::message(info);
         } else if !IS_EXPECTED.get() {

@@ -16,6 +16,8 @@ use rustix::io::Errno;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::units::show_size;
 
+const THREAD_LIMIT_FIX: &str = "raise the limit on processes and threads: ulimit -u, TasksMax, or the container's --pids-limit";
+
 /// A failed start leaves the node's logs unchanged.
 pub fn of_start(error: StartError) -> Failure {
     match &error {
@@ -40,8 +42,21 @@ pub fn of_start(error: StartError) -> Failure {
         ),
         StartError::WrongNode { .. } => refused(&error).fix("check the directory and --node"),
         StartError::UnknownVoter { .. } | StartError::UnknownLog { .. } => refused(&error),
-        StartError::Thread(_) => refused(&error).fix("raise the limit on processes (ulimit -u)"),
+        StartError::Thread(_) => refused(&error).fix(THREAD_LIMIT_FIX),
     }
+}
+
+/// Every part of a node starts threads, and reports the kernel's refusal of one in its own words.
+pub fn name_thread_limit(failure: Failure) -> Failure {
+    if failure.cause().ends_with(&Errno::AGAIN.to_string()) {
+        return Failure::new(Exit::Refused, failure.cause()).fix(THREAD_LIMIT_FIX);
+    }
+    failure
+}
+
+fn permission_fix() -> String {
+    let user = rustix::process::geteuid().as_raw();
+    format!("run as the directory's owner, or give the directory and its files to user {user}")
 }
 
 pub fn of_ring(error: &RingError) -> Failure {
@@ -70,10 +85,10 @@ pub fn of_config(error: &ConfigError) -> Failure {
             .fix("correct the file; only addresses may be edited, and --voters can override them"),
         // These messages include their own fix.
         ConfigError::Io { error: io, .. } if io.kind() == ErrorKind::Other => refused(error),
+        ConfigError::Io { error: io, .. } if io.kind() == ErrorKind::PermissionDenied => {
+            refused(error).fix(permission_fix())
+        }
         ConfigError::Io { error: io, .. } => refused(error).fix(match io.kind() {
-            ErrorKind::PermissionDenied => {
-                "run as the directory's owner, or use a directory that you own"
-            }
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some disk space",
             ErrorKind::AlreadyExists => "use a new or empty directory",
             ErrorKind::NotADirectory | ErrorKind::IsADirectory => {
@@ -111,7 +126,8 @@ pub fn of_disk(error: &DiskError) -> Failure {
                 refused(error)
                     .fix(format!("free some disk space; a new node needs more than {journal}"))
             }
-            IoError::Denied | IoError::ReadOnly => refused(error).fix("use a writable directory"),
+            IoError::Denied => refused(error).fix(permission_fix()),
+            IoError::ReadOnly => refused(error).fix("use a writable directory"),
             IoError::Other(errno) if is_wrong_file_type(*errno) => refused(error).fix(
                 "a file has been replaced by a directory, or the reverse; put the original \
                      back",
