@@ -6,6 +6,8 @@
 //! stops nothing in that state. A peer that merely does not answer is no excuse: this node may be
 //! the faulty one.
 
+mod stateful_set;
+
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 
@@ -24,6 +26,9 @@ static RESOLVER: Mutex<()> = Mutex::const_new(());
 pub(super) async fn probe(State(context): State<Arc<Context>>) -> Result<&'static str, Refusal> {
     let (me, node) = (context.observer.id, context.observation().await?);
     let topology = Arc::clone(&node.shards[0].state.topology);
+    if let Some(obstacle) = stateful_set::obstacle(&topology).await {
+        return Err(unavailable(&obstacle));
+    }
     let mut obstacles =
         readiness::obstacles(me, Duty::Commit, node.shards.iter().map(|it| &it.state));
     // After the loss of its volume, a pod runs a new node without replicas while the member is down.
