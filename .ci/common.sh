@@ -60,6 +60,20 @@ install_s3_server() {
     fi
 }
 
+# Takes a folder's name, a program, and the packages of conda-forge that go into that folder. Puts the folder on the PATH.
+install_from_conda() {
+    local prefix=$target/$1
+    export PATH=$prefix/bin:$PATH
+    if command -v "$2" >/dev/null; then return; fi
+    command -v micromamba >/dev/null &&
+        exclusively micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "${@:3}"
+}
+
+# Debian has no Helm, and only the first version of Compose.
+install_chart_tools() {
+    install_from_conda chart-tools helm kubernetes-helm docker-compose && command -v docker-compose >/dev/null
+}
+
 # Installs a Cargo subcommand. Optimising it would take longer than running it.
 install_cargo_tool() {
     cargo "$1" --version 2>/dev/null ||

@@ -1,5 +1,5 @@
 # Opens Kafka to clients outside Kubernetes. With allow-plaintext, anyone who reaches a machine has all rights.
-# See docs/operate/deploying.md.
+# Generated from the chart by generate-manifests. See docs/operate/deploying.md.
 apiVersion: v1
 kind: Service
 metadata:
