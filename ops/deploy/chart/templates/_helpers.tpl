@@ -97,7 +97,7 @@ securityContext:
     - -ec
     - |
       cp -f /ca/ca.crt /ca/ca.key /ca/gossip.key /scratch
-      ringwood cert issue --dir /scratch --force "$@" >/dev/null
+      ringwood cert issue --dir /scratch --force "$@" >/scratch/log 2>&1 || { cat /scratch/log; exit 1; }
       rm /scratch/ca.key
       cp -f /scratch/*.crt /scratch/*.key /etc/ringwood-tls
     - sh

@@ -27,7 +27,7 @@ spec:
       {{- $root := dict "Chart" .Chart "Values" (set (deepCopy .Values) "resources" $small) }}
       {{- if include "ringwood.caSecret" . }}
       initContainers:
-        {{- include "ringwood.issue" (dict "root" $root "flags" (list "--node" $node "--host" "localhost" "--valid-for" "1h")) | nindent 8 }}
+        {{- include "ringwood.issue" (dict "root" $root "flags" (list "--node" $node "--host" "localhost")) | nindent 8 }}
       {{- end }}
       containers:
         - name: check
