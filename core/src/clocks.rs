@@ -6,13 +6,13 @@
 //! | --- | --- |
 //! | the date that is stored with data | [`TimeBounds::latest`] |
 //! | whether data has expired | [`TimeBounds::earliest`] |
-//! | whether a token or a user's certificate has expired | [`TimeBounds::latest`] |
+//! | whether a token or a user's certificate has expired | [`NodeTime::time_for_users`] |
 //! | whether a node's certificate is valid | [`NodeTime::times_for_peers`] |
 //! | a timestamp | [`TimeBounds::nearest`] |
 //!
 //! While a majority of the clocks is right, the true time is within the bounds, so no age is overstated. Each bound
-//! is the time of the node's own clock or of a current report. No time is remembered, so a corrected clock takes
-//! effect once the last reports have expired.
+//! is the time of the node's own clock or of a current report, so a corrected clock takes effect once the last reports
+//! have expired.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,6 +118,20 @@ fn agree(time: u64, other: u64) -> bool {
     time.abs_diff(other) < SKEW_MAX_MS
 }
 
+/// How a node's wall clock compared with the peers' when the node last heard one. It holds until that clock is set.
+#[derive(Clone, Copy, Debug)]
+struct Comparison {
+    /// The node's monotonic clock and its wall clock at that moment.
+    at: Nanos,
+    own: u64,
+    /// Most clocks have agreed with the wall clock, and no majority has contradicted it since.
+    is_confirmed: bool,
+    /// The milliseconds by which the time for users was ahead of the wall clock.
+    lag: u64,
+    /// When the node first found that it hears no peer. A pause of its process does not start that time.
+    alone_since: Option<Nanos>,
+}
+
 /// What a node knows of the time. Each method takes its monotonic clock as `now`, and its wall clock as `own`.
 #[derive(Clone, Debug)]
 pub struct NodeTime {
@@ -125,15 +139,14 @@ pub struct NodeTime {
     node_count: usize,
     /// The readings of all shards.
     peers: Clocks,
-    /// Both clocks of this node when it last heard a peer, if the peers agreed with its wall clock.
-    confirmed: Option<(Nanos, u64)>,
+    comparison: Option<Comparison>,
 }
 
 impl NodeTime {
     /// The time of a node that has heard no peer yet.
     #[must_use]
     pub fn new(me: NodeId, node_count: usize) -> Self {
-        Self { me, node_count, peers: Clocks::default(), confirmed: None }
+        Self { me, node_count, peers: Clocks::default(), comparison: None }
     }
 
     /// Sets the number of the cluster's nodes.
@@ -149,8 +162,38 @@ impl NodeTime {
             }
         }
         if let Some(bounds) = self.peers.bounds(now, own) {
-            let agrees = agree(bounds.earliest, own) && agree(bounds.latest, own);
-            self.confirmed = agrees.then_some((now, own));
+            let is_confirmed = self.is_confirmed(now, own, bounds);
+            let lag = self.time_for_users(now, own).saturating_sub(own);
+            self.comparison =
+                Some(Comparison { at: now, own, is_confirmed, lag, alone_since: None });
+        } else if let Some(comparison) = &mut self.comparison
+            && now.since(*comparison.alone_since.get_or_insert(now)) > REPORT_TTL
+        {
+            comparison.lag = 0;
+        }
+    }
+
+    /// The last comparison, unless the wall clock has been set since.
+    fn comparison(&self, now: Nanos, own: u64) -> Option<Comparison> {
+        self.comparison.filter(|last| agree(advance(last.own, now.since(last.at)), own))
+    }
+
+    /// Whether the peers vouch for `own`. If the clocks split evenly, an earlier confirmation stands.
+    fn is_confirmed(&self, now: Nanos, own: u64, bounds: TimeBounds) -> bool {
+        let was_confirmed = self.comparison(now, own).is_some_and(|last| last.is_confirmed);
+        agree(bounds.earliest, own) && agree(bounds.latest, own)
+            || was_confirmed && bounds.nearest(own) == own
+    }
+
+    /// The time by which tokens and users' certificates expire: `own` if the peers vouch for it, and otherwise the
+    /// latest bound. A node that was behind stays so until it has listened to its peers in vain for as long as a report
+    /// counts.
+    #[must_use]
+    pub fn time_for_users(&self, now: Nanos, own: u64) -> u64 {
+        match self.peers.bounds(now, own) {
+            Some(bounds) if self.is_confirmed(now, own, bounds) => own,
+            Some(bounds) => bounds.latest,
+            None => own.saturating_add(self.comparison(now, own).map_or(0, |last| last.lag)),
         }
     }
 
@@ -165,9 +208,7 @@ impl NodeTime {
         } else if self.node_count == 1 {
             Some(TimeBounds::of_one_clock(own))
         } else {
-            let (confirmed_at, confirmed) = self.confirmed?;
-            let is_unchanged = agree(advance(confirmed, now.since(confirmed_at)), own);
-            is_unchanged.then(|| TimeBounds::confirmed(own, own))
+            self.comparison(now, own)?.is_confirmed.then(|| TimeBounds::confirmed(own, own))
         }
     }
 
@@ -186,16 +227,16 @@ impl NodeTime {
         }
     }
 
-    /// A node's certificate is accepted if it is valid at either of these times.
+    /// A node's certificate is accepted if it is valid at either of these times. The first is the time for users.
     ///
-    /// Only a connected peer can correct a wrong bound. The node's own time therefore counts too, unless most of
+    /// Only a connected peer can correct a wrong time. The node's own time therefore counts too, unless most of
     /// the cluster's nodes contradict it at present.
     #[must_use]
     pub fn times_for_peers(&self, now: Nanos, own: u64) -> [u64; 2] {
-        let latest = self.bounds(now, own).map_or(own, TimeBounds::latest);
+        let for_users = self.time_for_users(now, own);
         let contradicting = self.peers.times(now, own).filter(|time| !agree(*time, own));
         let is_outvoted = 2 * contradicting.count() > self.node_count;
-        [latest, if is_outvoted { latest } else { own }]
+        [for_users, if is_outvoted { for_users } else { own }]
     }
 }
 

@@ -1,13 +1,12 @@
 //! Shares a node's [`NodeTime`] between its threads, and reads the system clocks for it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringwood_core::clocks::{Clocks, NodeTime, TimeBounds};
 use ringwood_core::id::{NodeId, UnixSeconds};
 use ringwood_core::shard::Event;
 
 use super::{date_millis, now};
-use crate::threading::lock;
 
 /// A handle to what one node knows of the time. Times are in milliseconds since 1970.
 #[derive(Clone, Debug)]
@@ -25,17 +24,21 @@ impl NodeClocks {
         Self(Arc::new(Mutex::new(NodeTime::new(me, node_count))))
     }
 
+    fn lock(&self) -> MutexGuard<'_, NodeTime> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn set_node_count(&self, node_count: usize) {
-        lock(&self.0).set_node_count(node_count);
+        self.lock().set_node_count(node_count);
     }
 
     pub(crate) fn merge(&self, readings: Clocks) {
-        lock(&self.0).merge(now(), date_millis(), readings);
+        self.lock().merge(now(), date_millis(), readings);
     }
 
     /// The node's own time, and its [bounds](NodeTime::bounds) at that moment.
     fn read(&self) -> (u64, Option<TimeBounds>) {
-        let time = lock(&self.0);
+        let time = self.lock();
         let own = date_millis();
         (own, time.bounds(now(), own))
     }
@@ -53,25 +56,24 @@ impl NodeClocks {
     /// See [`NodeTime::log_bounds`].
     #[must_use]
     pub fn log_bounds(&self, voters: &[NodeId]) -> Option<TimeBounds> {
-        lock(&self.0).log_bounds(now(), date_millis(), voters)
+        self.lock().log_bounds(now(), date_millis(), voters)
     }
 
     /// See [`NodeTime::times_for_peers`].
     pub(crate) fn times_for_peers(&self) -> [u64; 2] {
-        lock(&self.0).times_for_peers(now(), date_millis())
+        self.lock().times_for_peers(now(), date_millis())
     }
 
-    /// The time by which tokens and users' certificates expire.
+    /// See [`NodeTime::time_for_users`].
     #[must_use]
-    pub fn latest(&self) -> u64 {
-        let (own, bounds) = self.read();
-        bounds.map_or(own, TimeBounds::latest)
+    pub fn time_for_users(&self) -> u64 {
+        self.lock().time_for_users(now(), date_millis())
     }
 
-    /// [`Self::latest`] in seconds.
+    /// [`Self::time_for_users`] in seconds.
     #[must_use]
-    pub fn latest_date(&self) -> UnixSeconds {
-        UnixSeconds(self.latest() / 1000)
+    pub fn date_for_users(&self) -> UnixSeconds {
+        UnixSeconds(self.time_for_users() / 1000)
     }
 
     /// The time for timestamps and warnings: the node's own, unless most clocks show it to be wrong.

@@ -44,7 +44,7 @@ impl EventLoop {
     }
 
     pub(super) fn end_expired(&mut self, now: Nanos) {
-        let date = self.security.clocks().latest_date();
+        let date = self.security.clocks().date_for_users();
         let has_ended = |it: Certificate| it.has_lapsed(date) || self.security.has_lost_ca(&it);
         for id in self.connections.certified(has_ended) {
             self.end_connection(now, id);

@@ -34,10 +34,10 @@ impl CertificateClock {
         leaf: &CertificateDer<'_>,
         verify: impl Fn(UnixTime) -> Result<T, E>,
     ) -> Result<T, E> {
-        let [latest, own] = lock(&self.0).times_for_peers();
+        let [for_users, own] = lock(&self.0).times_for_peers();
         let verify_at = |millis| verify(UnixTime::since_unix_epoch(Duration::from_millis(millis)));
-        match verify_at(latest) {
-            Err(_) if own != latest && is_node(leaf) => verify_at(own),
+        match verify_at(for_users) {
+            Err(_) if own != for_users && is_node(leaf) => verify_at(own),
             result => result,
         }
     }

@@ -100,6 +100,19 @@ fn a_node_that_was_outvoted_by_wrong_clocks_admits_its_peers_once_those_are_corr
     fleet.feed(&format!("append first --endpoints {}", fleet.addresses["n1"]), "1\n");
 }
 
+#[test]
+fn the_only_peers_clock_locks_no_user_out_of_a_node_whose_clock_it_had_confirmed() {
+    let mut fleet = crate::security::secure_fleet(2, "--logs first", "");
+    fleet.kill("n2");
+    serve_with_own_clock(&mut fleet, "n2", "--tls-cert certs/n2.crt");
+    std::fs::write(fleet.dir("years-ahead"), [0; 20]).unwrap();
+    let status = format!("status --timeout 2s --endpoints {}", fleet.addresses["n1"]);
+    eventually("n1 admits a user, and reports the difference", || {
+        let output = feed(&mut fleet.command(&status), b"");
+        String::from_utf8_lossy(&output.stdout).contains("days behind")
+    });
+}
+
 /// Certificates are checked against the same date.
 #[test]
 fn a_joining_node_whose_clock_is_behind_uses_the_date_of_the_members() {

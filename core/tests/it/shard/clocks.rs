@@ -218,11 +218,50 @@ fn a_node_that_hears_no_peer_trusts_only_a_clock_that_was_confirmed_and_not_set_
         let expected = is_trusted.then_some([own; 2]);
         assert_eq!(errors_of(time.bounds(NOW, shown)), expected, "{earlier_own} {peers:?} {own}");
         assert_eq!(errors_of(time.log_bounds(NOW, shown, &[id(0)])), expected);
-        // A paused machine is like one whose clock was set: its monotonic clock has not kept up.
-        assert_eq!(time.times_for_peers(NOW, shown), [shown; 2]);
+        // That includes a paused machine whose wall clock has been set right since.
+        assert_eq!(time.times_for_peers(NOW, shown)[1], shown);
 
         time.set_node_count(1);
         assert_eq!(time.bounds(NOW, shown), Some(TimeBounds::of_one_clock(shown)));
+    }
+}
+
+#[test]
+fn users_go_by_a_confirmed_clock_in_a_tie_and_otherwise_by_the_later_time() {
+    // The earlier errors of the peers, the present ones of the node and of its peers, and that of the result.
+    for (earlier, own, peers, expected) in [
+        (&[0][..], 0, &[1][..], 0),
+        (&[0], 0, &[-1], 0),
+        (&[0], -1, &[0], 0),
+        (&[0], 1, &[0], 1),
+        (&[0], 0, &[1, 1], 1),
+        (&[0], 1, &[0, 0], 0),
+        (&[], 0, &[1], 1),
+        (&[1, 1], 0, &[1], 1),
+        (&[1, 1], 0, &[0], 0),
+    ] {
+        let mut time = NodeTime::new(id(0), 3);
+        hear(&mut time, BEFORE, 0, earlier);
+        for _ in 0..2 {
+            hear(&mut time, NOW, own, peers);
+            let found = time.time_for_users(NOW, shown(NOW, own * MONTH));
+            assert_eq!(error_of(found, NOW), expected, "{earlier:?} {own} {peers:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_stays_behind_through_a_pause_but_not_once_it_is_corrected_or_has_listened_in_vain() {
+    let mut time = NodeTime::new(id(0), 3);
+    hear(&mut time, BEFORE, -1, &[0, 0]);
+    let error = |time: &NodeTime, now, own: i64| {
+        error_of(time.time_for_users(now, shown(now, own * MONTH)), now)
+    };
+    assert_eq!([error(&time, NOW, -1), error(&time, NOW, 0)], [0, 0]);
+    for (millis, expected) in [(0, 0), (10_000, 0), (10_001, -1)] {
+        let now = NOW.after(Nanos::from_millis(millis));
+        hear(&mut time, now, -1, &[]);
+        assert_eq!(error(&time, now, -1), expected, "after {millis} ms");
     }
 }
 

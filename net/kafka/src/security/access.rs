@@ -192,7 +192,7 @@ impl User {
     /// The checks of rights, of which a request can need thousands, use that result.
     fn check_expiry(&self) -> bool {
         let (proof, is_outdated) = &*self.proof;
-        let has_expired = matches!(proof, Proof::Certificate(it) if it.has_lapsed(self.security.clocks().latest_date()));
+        let has_expired = matches!(proof, Proof::Certificate(it) if it.has_lapsed(self.security.clocks().date_for_users()));
         is_outdated.fetch_or(has_expired, Ordering::Relaxed);
         has_expired
     }

@@ -104,7 +104,7 @@ async fn check(
 fn refuse_outdated(security: &Security, certificate: Certificate) -> Option<Response> {
     let cause = match security.policy().is_revoked(certificate.id) {
         true => certificate.id.refusal(),
-        false if certificate.has_lapsed(security.clocks().latest_date()) => {
+        false if certificate.has_lapsed(security.clocks().date_for_users()) => {
             "the certificate has expired".into()
         }
         false if security.has_lost_ca(&certificate) => {

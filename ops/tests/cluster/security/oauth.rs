@@ -14,6 +14,7 @@ use kafka_protocol::messages::{AlterClientQuotasRequest, FetchRequest, SaslAuthe
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record};
 use ringwood_testing::{Fleet, Served, command, eventually, feed, skip, succeed, unused_address};
+use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -276,6 +277,15 @@ fn a_node_that_starts_behind_its_only_peer_refuses_a_token_that_has_expired_by_t
         refusal.contains("expired")
     });
     assert_eq!(log_in(json!({"nbf": now()})).error_code, 0);
+
+    // The peer's last report expires during the pause, and no new one follows.
+    let signal = |name, signal| setup.fleet.signal(name, signal);
+    signal("n1", Signal::STOP);
+    signal("n2", Signal::STOP);
+    std::thread::sleep(Duration::from_secs(11));
+    signal("n2", Signal::CONT);
+    let reply = setup.log_in(&mut setup.connect(), "old", &json!({"exp": now() - 3_600}));
+    assert!(reply.is_none_or(|it| it.error_code != 0), "an expired token is accepted");
 }
 
 #[test]
