@@ -64,7 +64,8 @@ fn stopped_node(home: &Path) -> PathBuf {
     let node = home.join("node-1");
 
     // `inspect` works on a running node, and `verify` is refused.
-    let inspected = await_checkpoint(&node, RECORD_COUNT / 2);
+    // With less than 2 MiB left in the journal, the stop interrupts no further write to the segment.
+    let inspected = await_checkpoint(&node, RECORD_COUNT - 2_048);
     assert_eq!(number(&inspected["in_use_by"]), u64::from(dev.process.id()));
     let refused = run(&["verify"], &node);
     assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
