@@ -237,7 +237,7 @@ impl Requests<'_> {
                 millis.saturating_mul(1_000_000).max(age.0 / GRANULE_COUNT_MAX)
             });
             let roll_seconds = (seconds / ROLL_COUNT).min(granule / NANOS_PER_SECOND);
-            let is_roll_due = needs_roll(group, roll_seconds, self.cx.date);
+            let is_roll_due = needs_roll(group, roll_seconds, self.cx.segment_date());
             self.storage().set_roll_due(slot, is_roll_due);
             let log = &mut self.requests.logs[slot];
             let expiry = match is_local {
@@ -324,7 +324,7 @@ fn kept_with_journal(group: &Group, bytes: u64) -> Option<Offset> {
 
 /// Whether retention by age needs a new segment. Its header durably dates all earlier records, and
 /// lets the previous file be deleted. In a quiet log, the no-op of the election that follows a
-/// restart starts that segment.
+/// restart starts that segment. Without a `date`, no segment is due, because each would be as undated as the last.
 fn needs_roll(group: &Group, roll_seconds: u64, date: UnixSeconds) -> bool {
     let last = group.segments().last().map(|last| last.header);
     let (dated_end, made_at) =

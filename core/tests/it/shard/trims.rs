@@ -182,6 +182,20 @@ fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
     assert_eq!(bench.segments(LOG), [0; 0]);
 }
 
+#[test]
+fn a_node_that_does_not_know_the_time_starts_no_segments_to_date_its_records() {
+    let mut bench = Bench::new();
+    bench.retain(GroupId(LOG), Retention { bytes: None, seconds: Some(1_000) });
+    bench.restart();
+    for sequence in 0..5 {
+        bench.pass_time(2_000_000, 3);
+        bench.step(Input::Date(UnixSeconds(2_000_000)));
+        assert!(bench.commits(LOG, sequence, &record(100, sequence)));
+        bench.turns(3_000);
+    }
+    assert!(bench.segments(LOG).len() <= 1, "{:?}", bench.segments(LOG));
+}
+
 /// The scripted peers report no clocks, so the node's own clock counts.
 fn set_date(bench: &mut Bench, date: u64) {
     bench.pass_time(date, 1);
