@@ -216,7 +216,6 @@ mod tests {
     use ringwood_core::frame::client::AppendReply;
     use ringwood_core::frame::header::ClusterTag;
     use ringwood_core::frame::writer::FrameWriter;
-    use ringwood_core::id::ClusterId;
 
     use super::*;
 

@@ -190,7 +190,7 @@ fn a_node_that_does_not_know_the_time_starts_no_segments_to_date_its_records() {
     for sequence in 0..5 {
         bench.pass_time(2_000_000, 3);
         bench.step(Input::Date(UnixSeconds(2_000_000)));
-        assert!(bench.commits(LOG, sequence, &record(100, sequence)));
+        assert!(bench.commits(LOG, sequence, &record(100, 0)));
         bench.turns(3_000);
     }
     assert!(bench.segments(LOG).len() <= 1, "{:?}", bench.segments(LOG));
