@@ -121,7 +121,7 @@ test_shrinking() {
 }
 
 test_one_machine() {
-    say "the profile for one machine gives one node, which grows to three"
+    say "the profile for one machine gives one node, which grows to three and shrinks again"
     helm install small "$chart" --values "$chart/values-one-machine.yaml" "${quick[@]}" \
         --set 'tls.enabled=false,nodeSelector.kubernetes\.io/hostname=machine-4' >/dev/null
     await_nodes small 1
@@ -130,6 +130,10 @@ test_one_machine() {
     helm upgrade small "$chart" --reset-then-reuse-values --set replicas=3 >/dev/null
     await_nodes small 3
     check_load small
+    kubectl exec small-0 -- ringwood log alter log-{0..15} --replicas 1 --yes --wait
+    kubectl exec small-0 -- ringwood member remove small-1 small-2 --yes --wait
+    helm upgrade small "$chart" --reset-then-reuse-values --set replicas=1 >/dev/null
+    await_nodes small 1
     helm uninstall small
 }
 

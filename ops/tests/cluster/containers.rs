@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ringwood_testing::http::get;
 use ringwood_testing::{
     Fleet, Served, command, current, eventually, exits, feed, skip, skip_journal_fill, start,
     stderr, succeed, unused_address,
@@ -225,4 +226,40 @@ fn a_memory_limit_below_the_minimum_gets_a_warning() {
     assert!(findings.contains("its limit on memory of"), "{findings}");
     let findings = check(4096);
     assert!(!findings.contains("may kill the node"), "{findings}");
+}
+
+#[test]
+fn the_defaults_of_a_broker_yield_to_its_settings_file() {
+    let fleet = Fleet::init(0, "");
+    let script = "#!/bin/sh\n[ $1 != serve ] || printenv | grep ^RINGWOOD_SERVE_\n";
+    fs::write(fleet.dir("ringwood"), script).unwrap();
+    fs::set_permissions(fleet.dir("ringwood"), fs::Permissions::from_mode(0o755)).unwrap();
+    let settings = "http-records = 'nobody'\nkafka_auto_create = false\nkafka = '0.0.0.0:19092'\n";
+    fs::write(fleet.dir("own.toml"), settings).unwrap();
+    let variables = |flags: &[&str]| {
+        let mut broker = command("sh", "");
+        broker.args([concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/entrypoint"), "broker"]);
+        broker.env("PATH", format!("{}:/usr/bin:/bin", fleet.dir("").display()));
+        broker.envs([("RINGWOOD_DIR", "data"), ("RINGWOOD_TLS_DIR", "none")]);
+        succeed(broker.args(flags).current_dir(fleet.dir("")), "")
+    };
+    let (plain, own) = (variables(&[]), variables(&["--config", "own.toml"]));
+    for default in ["HTTP_RECORDS=anyone", "KAFKA_AUTO_CREATE=true", "KAFKA=0.0.0.0:9092"] {
+        assert!(plain.contains(default) && !own.contains(default), "{default}: {own}");
+    }
+    assert!(own.contains("KAFKA_ADVERTISE=127.0.0.1:19092"), "{own}");
+}
+
+#[test]
+fn a_removed_node_holds_up_no_rollout() {
+    let (mut fleet, http) = (Fleet::init(4, "--logs a"), unused_address());
+    for name in ["n1", "n2", "n3"] {
+        fleet.serve(name, "");
+    }
+    fleet.serve("n4", &format!("--http {http}"));
+    fleet.await_health();
+    fleet.run("log alter a --replicas 3 --yes --wait");
+    fleet.run("member remove n4 --yes --wait");
+    eventually("n4 knows of its removal", || get(&http, "/readyz").1.contains("not a member"));
+    assert_eq!(get(&http, "/readyz/rollout").0, 200);
 }

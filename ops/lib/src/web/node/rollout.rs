@@ -26,6 +26,10 @@ static RESOLVER: Mutex<()> = Mutex::const_new(());
 pub(super) async fn probe(State(context): State<Arc<Context>>) -> Result<&'static str, Refusal> {
     let (me, node) = (context.observer.id, context.observation().await?);
     let topology = Arc::clone(&node.shards[0].state.topology);
+    // The controller deletes a pod that is not ready only if all earlier ones are, so two removed nodes would stay.
+    if !topology.nodes.contains_key(&me) {
+        return Ok("ok, because this node was removed from the cluster\n");
+    }
     if let Some(obstacle) = stateful_set::obstacle(&topology).await {
         return Err(unavailable(&obstacle));
     }
