@@ -122,7 +122,7 @@ fn a_joining_node_whose_clock_is_behind_uses_the_date_of_the_members() {
     fleet.await_health();
     fleet.register("n3", "");
     std::fs::write(fleet.dir("days-behind"), [0; 60]).unwrap();
-    serve_with_own_clock(&mut fleet, "n3", "");
+    start_with_own_clock(&mut fleet, "n3", "");
     let (day_ago, at_n3) = (ringwood_net::clock::date().0 - 86_400, &fleet.addresses["n3"]);
     let change = |count: u64| {
         fleet.change(&format!("cluster set --heal-after {count}h --endpoints {at_n3}"));
@@ -341,7 +341,8 @@ fn the_first_of_two_nodes_expires_nothing_by_its_own_clock_while_the_other_is_do
     assert_eq!(fleet.run("read t-0").lines().count(), LARGE_RECORD_COUNT);
     assert_eq!(fleet.run(&format!("read {}", logs[0])), "1\n");
 
-    serve_with_own_clock(&mut fleet, "n2", "");
+    start_with_own_clock(&mut fleet, "n2", "");
+    fleet.await_alarm("60 days ahead");
     assert_first_record_stays(&fleet, &logs);
 }
 
