@@ -130,7 +130,7 @@ test_one_machine() {
     helm upgrade small "$chart" --reset-then-reuse-values --set replicas=3 >/dev/null
     await_nodes small 3
     check_load small
-    kubectl exec small-0 -- ringwood log alter log-{0..15} --replicas 1 --yes --wait
+    kubectl exec small-0 -- ringwood log alter log-{0..15} __kafka_groups small-0 --replicas 1 --yes --wait
     kubectl exec small-0 -- ringwood member remove small-1 small-2 --yes --wait
     helm upgrade small "$chart" --reset-then-reuse-values --set replicas=1 >/dev/null
     await_nodes small 1
