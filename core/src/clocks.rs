@@ -7,7 +7,7 @@
 //! | the date that is stored with data | [`TimeBounds::latest`] |
 //! | whether data has expired | [`TimeBounds::earliest`] |
 //! | whether a token or a user's certificate has expired | [`NodeTime::time_for_users`] |
-//! | whether a node's certificate is valid | [`NodeTime::times_for_peers`] |
+//! | whether a node's certificate is valid | [`NodeTime::certificate_times`] |
 //! | a timestamp | [`TimeBounds::nearest`] |
 //!
 //! While a majority of the clocks is right, the true time is within the bounds, so no age is overstated. Each bound
@@ -132,6 +132,15 @@ struct Comparison {
     alone_since: Option<Nanos>,
 }
 
+/// The times by which a node checks certificates, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CertificateTimes {
+    /// See [`NodeTime::time_for_users`]. It applies to every certificate.
+    pub for_users: u64,
+    /// A node's certificate is also accepted if it is valid at this time.
+    pub for_nodes: u64,
+}
+
 /// What a node knows of the time. Each method takes its monotonic clock as `now`, and its wall clock as `own`.
 #[derive(Clone, Debug)]
 pub struct NodeTime {
@@ -227,16 +236,17 @@ impl NodeTime {
         }
     }
 
-    /// A node's certificate is accepted if it is valid at either of these times. The first is the time for users.
+    /// The times for certificates.
     ///
-    /// Only a connected peer can correct a wrong time. The node's own time therefore counts too, unless most of
+    /// Only a connected peer can correct a wrong time. The node's own time therefore counts for nodes, unless most of
     /// the cluster's nodes contradict it at present.
     #[must_use]
-    pub fn times_for_peers(&self, now: Nanos, own: u64) -> [u64; 2] {
+    pub fn certificate_times(&self, now: Nanos, own: u64) -> CertificateTimes {
         let for_users = self.time_for_users(now, own);
         let contradicting = self.peers.times(now, own).filter(|time| !agree(*time, own));
         let is_outvoted = 2 * contradicting.count() > self.node_count;
-        [for_users, if is_outvoted { for_users } else { own }]
+        let for_nodes = if is_outvoted { for_users } else { own };
+        CertificateTimes { for_users, for_nodes }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ringwood_core::clocks::{Clocks, NodeTime, TimeBounds};
+use ringwood_core::clocks::{CertificateTimes, Clocks, NodeTime, TimeBounds};
 use ringwood_core::id::{NodeId, UnixSeconds};
 use ringwood_core::shard::Event;
 
@@ -59,9 +59,9 @@ impl NodeClocks {
         self.lock().log_bounds(now(), date_millis(), voters)
     }
 
-    /// See [`NodeTime::times_for_peers`].
-    pub(crate) fn times_for_peers(&self) -> [u64; 2] {
-        self.lock().times_for_peers(now(), date_millis())
+    /// See [`NodeTime::certificate_times`].
+    pub(crate) fn certificate_times(&self) -> CertificateTimes {
+        self.lock().certificate_times(now(), date_millis())
     }
 
     /// See [`NodeTime::time_for_users`].

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringwood_core::catalog::access::Principal;
+use ringwood_core::clocks::CertificateTimes;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -34,10 +35,10 @@ impl CertificateClock {
         leaf: &CertificateDer<'_>,
         verify: impl Fn(UnixTime) -> Result<T, E>,
     ) -> Result<T, E> {
-        let [for_users, own] = lock(&self.0).times_for_peers();
+        let CertificateTimes { for_users, for_nodes } = lock(&self.0).certificate_times();
         let verify_at = |millis| verify(UnixTime::since_unix_epoch(Duration::from_millis(millis)));
         match verify_at(for_users) {
-            Err(_) if own != for_users && is_node(leaf) => verify_at(own),
+            Err(_) if for_nodes != for_users && is_node(leaf) => verify_at(for_nodes),
             result => result,
         }
     }

@@ -219,7 +219,7 @@ fn a_node_that_hears_no_peer_trusts_only_a_clock_that_was_confirmed_and_not_set_
         assert_eq!(errors_of(time.bounds(NOW, shown)), expected, "{earlier_own} {peers:?} {own}");
         assert_eq!(errors_of(time.log_bounds(NOW, shown, &[id(0)])), expected);
         // That includes a paused machine whose wall clock has been set right since.
-        assert_eq!(time.times_for_peers(NOW, shown)[1], shown);
+        assert_eq!(time.certificate_times(NOW, shown).for_nodes, shown);
 
         time.set_node_count(1);
         assert_eq!(time.bounds(NOW, shown), Some(TimeBounds::of_one_clock(shown)));
@@ -280,8 +280,9 @@ fn a_peer_is_accepted_by_the_own_clock_unless_most_nodes_contradict_that_at_pres
     ] {
         let mut time = NodeTime::new(id(0), node_count);
         hear(&mut time, NOW, own, peers);
-        let times = time.times_for_peers(NOW, shown(NOW, own * MONTH));
-        assert_eq!(times.map(|time| error_of(time, NOW)), expected, "{node_count} {peers:?}");
+        let times = time.certificate_times(NOW, shown(NOW, own * MONTH));
+        let errors = [error_of(times.for_users, NOW), error_of(times.for_nodes, NOW)];
+        assert_eq!(errors, expected, "{node_count} {peers:?}");
     }
 }
 
