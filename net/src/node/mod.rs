@@ -274,10 +274,12 @@ impl Node {
     }
 
     /// Hands the logs that this node leads to other nodes, and takes none back. Call it before you stop a Kafka listener
-    /// and then the node, so that no partition waits for the listener's last clients. It takes at most two seconds, and
+    /// and then the node, so that no partition waits for the listener's last clients. It takes at most four seconds, and
     /// needs tokio's timers.
     pub async fn hand_over(&self) {
-        const TIMEOUT: Duration = Duration::from_secs(2);
+        // It exceeds the longest election timeout, 3 s. With the listener's 20 s, it stays below the 30 s after which
+        // service managers kill a node. A slower transfer continues while the listener stops.
+        const TIMEOUT: Duration = Duration::from_secs(4);
         let _ = tokio::time::timeout(TIMEOUT, self.threads.shards.hand_over_logs()).await;
     }
 

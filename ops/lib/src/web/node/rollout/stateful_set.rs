@@ -18,7 +18,7 @@ use crate::cli::output;
 /// Names the StatefulSet of this pod.
 const VARIABLE: &str = "RINGWOOD_STATEFUL_SET";
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Well below the timeout of the probe.
+/// Well below the timeout of the probe. A request takes up to four round trips with its handshakes: 1.6 s at 400 ms.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Anyone may probe, so probes within this time share one request.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
