@@ -193,6 +193,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_missing_permission_names_the_user() {
+        for (kind, names_user) in
+            [(ErrorKind::PermissionDenied, true), (ErrorKind::StorageFull, false)]
+        {
+            let failure = of_config(&ConfigError::Io { path: "data".into(), error: kind.into() });
+            assert_eq!(failure.to_string().contains(&permission_fix()), names_user, "{failure}");
+        }
+    }
+
+    #[test]
     fn messages_split_into_cause_and_fix_unless_a_specific_fix_exists() {
         let plain = refused("io_uring is forbidden here; fix: set the sysctl; then retry");
         let expected = "error: io_uring is forbidden here\n  fix: set the sysctl; then retry";
