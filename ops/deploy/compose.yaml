@@ -1,5 +1,5 @@
 # Three nodes without TLS, for one machine. Build the image, and run: docker compose -f ops/deploy/compose.yaml up --wait
-# Whoever reaches a port has all rights, so the ports are published only on loopback. See docs/operate/deploying.md.
+# Any client that can connect has full access, so the ports are published only on loopback. See docs/operate/deploying.md.
 name: ringwood
 
 x-node: &node

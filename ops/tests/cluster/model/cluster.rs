@@ -60,12 +60,12 @@ impl Cluster {
     fn of(nodes: Mounted, brokers: &[String], bug: Option<Bug>) -> Self {
         let brokers = brokers.into();
         let clock = build_clock(&nodes.fleet);
-        let mut it = Self { nodes, brokers, bug, clock };
-        for name in Vec::from_iter(it.fleet().addresses.keys().cloned()) {
-            it.serve(&name);
+        let mut cluster = Self { nodes, brokers, bug, clock };
+        for name in Vec::from_iter(cluster.fleet().addresses.keys().cloned()) {
+            cluster.serve(&name);
         }
-        it.fleet().await_health();
-        it
+        cluster.fleet().await_health();
+        cluster
     }
 
     pub(super) fn fleet(&mut self) -> &mut Fleet {
