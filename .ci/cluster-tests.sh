@@ -8,7 +8,7 @@ client_tests=(
     backup::stores::s3_ tiering::records_in_s3
 )
 # They need the newest release.
-compat_tests=(compat:: released_api:: model::)
+compat_tests=(compat:: model::)
 # Only `.ci/soak duplicates` runs these. The gate has the cheaper test of the same rule that each comment names.
 duplicate_tests=(
     members::a_large_cluster members::replacements_finish racks::a_rack # shard::members, and the simulator's operator

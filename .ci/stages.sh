@@ -2,7 +2,7 @@
 # Runs the stages of .ci/run and .ci/soak. Such a script defines a function `stage_NAME` for each name in the
 # array `all`, and then calls `run_stages`. A stage ends at its first failure, and the next one starts.
 # If it sets `stage_wrapper`, that function is called with the stage's function instead.
-# The folder `results` keeps the last run's logs, exit codes and test results.
+# The folder `results` keeps the last run's logs, exit codes and test results, and NAME.skipped for a skipped stage.
 # shellcheck disable=SC2154 # The script sets `all`.
 
 # Takes a stage, and stores its exit code and duration.
@@ -80,6 +80,7 @@ print_results() {
             if ((code == 0)); then result=passed; else result=FAILED; fi
         fi
         [[ $result == passed ]] || status=1
+        [[ ! -e $results/$name.skipped ]] || result=skipped
         printf '%-18s %-10s %5s s  %s\n' "$name" "$result" "$seconds" "$1 $name"
     done
     if ((status == 0)); then result=passed; else result=FAILED; fi

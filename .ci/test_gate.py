@@ -1,4 +1,4 @@
-"""Tests of the stage runner, the selection of tests and campaigns, and the inventory."""
+"""Tests of the stage runner, the selection of tests and campaigns, the checks of campaigns, and the inventory."""
 
 import os
 import re
@@ -8,6 +8,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import api
 import instructions
 import mutants
 from campaigns import TABLE, stalest
@@ -40,6 +41,30 @@ fn note(name: &str) { println!("ran {name}."); }
 #[test] fn flaky() { note("flaky"); assert!(std::env::var("FIXED").is_ok()) }
 #[test] fn slow() { note("slow"); std::thread::sleep(std::time::Duration::from_secs(1)) }
 #[test] #[ignore = "a reason"] fn never() { note("never") }
+"""
+
+# A library, and a crate whose types it re-exports.
+INNER = """
+#[derive(Clone)] pub struct Limits { pub bytes: u64 }
+impl Limits {
+    pub const fn new(bytes: u64) -> Self { Self { bytes } }
+    #[doc(hidden)] pub fn secret() {}
+}
+pub enum Mode { Fast, Slow { millis: u32 } }
+#[non_exhaustive] pub enum Fault { Closed }
+mod private { pub struct Linked(pub u8); }
+pub use private::Linked;
+pub struct Internal;
+"""
+OUTER = """
+pub use inner::{Fault, Limits, Mode};
+#[doc(no_inline)] pub use inner::Linked;
+pub use client::Client;
+pub mod client {
+    pub struct Client(u8);
+    impl Client { pub fn limit(&self, limits: crate::Limits) {} }
+    pub trait Sink { fn put(&self); }
+}
 """
 
 
@@ -233,6 +258,110 @@ class Campaigns(Sandbox):
         self.assertEqual(run("0"), (["207"], head, "407"))
         (clone / "edit").touch()
         self.assertEqual(run("0"), (["407"], head, "407"))
+
+
+class Api(Sandbox):
+    def reference(self, edits: dict[str, str]) -> dict[str, api.Item]:
+        folder = Path(tempfile.mkdtemp(dir=self.home))
+        for name, source in {"inner": INNER, "outer": OUTER}.items():
+            for old, new in edits.items():
+                source = source.replace(old, new)
+            (folder / f"{name}.rs").write_text(source)
+        common = "--edition=2024 --crate-type=lib --cap-lints=allow"
+        commands = f"rustc {common} --emit=metadata inner.rs && rustdoc {common} inner.rs"
+        commands += f" && rustdoc {common} --extern=inner=libinner.rmeta outer.rs"
+        subprocess.run(["sh", "-c", commands], cwd=folder, check=True)
+        return api.read_reference(folder / "doc", ["outer"])
+
+    def breaks(self, edits: dict[str, str]) -> set[str]:
+        return api.find_breaks(self.reference({}), self.reference(edits))
+
+    def test_breaks_are_found_also_in_reexported_types(self) -> None:
+        edits = {
+            "pub fn limit": "fn limit",
+            "pub const fn new": "fn new",
+            "#[derive(Clone)]": "#[non_exhaustive]",
+            "Fast,": "Fast, Idle,",
+            "millis: u32": "millis: u64",
+            "{Fault, ": "{",
+            "Linked(pub u8)": "Linked(pub u16)",
+            "Client(u8)": "Client(std::cell::Cell<u8>)",
+            "fn put(&self);": "fn put(&self); fn close(self);",
+        }
+        expected = {
+            "outer::Client loses fn limit(&self, Limits)",
+            "outer::Client loses impl RefUnwindSafe for Client",
+            "outer::Client loses impl Sync for Client",
+            "outer::Fault is gone",
+            "outer::Limits is no longer exhaustive",
+            "outer::Limits loses const fn new(u64) -> Limits",
+            "outer::Limits loses impl Clone for Limits",
+            "outer::Linked gains field 0: u16",
+            "outer::Linked loses field 0: u8",
+            "outer::Mode gains variant Idle",
+            "outer::Mode gains variant Slow { millis: u64 }",
+            "outer::Mode loses variant Slow { millis: u32 }",
+            "outer::client::Sink gains fn close(self)",
+        }
+        self.assertEqual(self.breaks(edits), expected)
+
+    def test_additions_internal_changes_and_moves_are_no_breaks(self) -> None:
+        edits = {
+            "pub fn secret": "fn secret",
+            "pub struct Internal;": "",
+            "Closed": "Closed, Silent",
+            "pub fn limit(&self, limits": "pub fn more() {} pub const fn limit(&self, _other",
+            "fn put(&self);": "fn put(&self); fn close(&self) {}",
+            "pub enum Mode": "pub enum Speed",
+            "Limits, Mode}": "Limits, Speed as Mode}",
+            "#[doc(no_inline)]": "",
+            "pub use client": "#[doc(inline)] pub use client",
+        }
+        self.assertEqual(self.breaks(edits), set())
+
+    def test_the_list_must_be_exact(self) -> None:
+        self.assertEqual(api.problems({"a is gone"}, "# A comment.\n\na is gone\n"), [])
+        unlisted, stale = api.problems({"a is gone"}, "b is gone\n")
+        self.assertRegex(unlisted, r"break the API.*:\na is gone$")
+        self.assertRegex(stale, r"no longer occur.*:\nb is gone$")
+
+
+class Advisories(Sandbox):
+    def setUp(self) -> None:
+        super().setUp()
+        self.database = self.home / "database"
+        (self.database / "crates").mkdir(parents=True)
+        (self.database / "crates/sample").touch()
+        tool = self.home / "cargo-audit"
+        tool.write_text('#!/bin/sh\nfor last; do :; done; echo "audited $last"; test "$last" != "$VULNERABLE"')
+        tool.chmod(0o755)
+        self.env["PATH"] = f"{self.home}:{os.environ['PATH']}"
+
+    def commit(self, **env: str) -> None:
+        command = "git init -q && git add . && git -c user.name=n -c user.email=e commit -qm m"
+        self.assertEqual(self.call("sh", "-c", command, cwd=self.database, **env).returncode, 0)
+
+    def audit(self, database: Path | str, vulnerable: str = "") -> tuple[int, list[str]]:
+        done = self.call(".ci/advisories", RINGWOOD_ADVISORY_DB=str(database), VULNERABLE=vulnerable)
+        return done.returncode, re.findall(r"audited (.*)", done.stdout)
+
+    def test_a_missing_or_old_database_is_skipped(self) -> None:
+        self.commit(GIT_COMMITTER_DATE="2020-01-01T00:00:00Z")
+        for database in (self.home / "missing", (self.home / "missing").as_uri(), self.database):
+            self.assertEqual(self.audit(database), (77, []), database)
+
+    def test_a_skip_is_not_a_pass(self) -> None:
+        before = TABLE.read_text()
+        done = self.call(".ci/soak", "advisories", RINGWOOD_ADVISORY_DB=str(self.home / "missing"))
+        self.assertRegex(done.stdout, r"(?s)skipped: needs the RustSec database.*\nadvisories +skipped ")
+        self.assertEqual((done.returncode, TABLE.read_text()), (0, before))
+
+    def test_both_lockfiles_are_checked_and_either_fails(self) -> None:
+        self.commit()
+        lockfiles = ["Cargo.lock", "bench/compare/Cargo.lock"]
+        self.assertEqual(self.audit(self.database.as_uri()), (0, lockfiles))
+        for lockfile in lockfiles:
+            self.assertEqual(self.audit(self.database, lockfile), (1, lockfiles))
 
 
 class Instructions(unittest.TestCase):
