@@ -15,10 +15,11 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{Append, ArchivedAppendReply};
 use ringwood_core::frame::code::Outcome;
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::{ClusterTag, HEADER_SIZE, padded};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::frame::v2::{self, Received};
+use ringwood_core::frame::version;
 use ringwood_core::frame::writer::{FrameWriter, PayloadClaim, padding};
 use ringwood_core::log::block::write_record;
 use ringwood_net::client::Client;
@@ -49,7 +50,7 @@ fn prepare(address: &str, shard: u16, append_count: usize) -> (TcpStream, Vec<By
         shard,
         lane: Lane::Client.code(),
         version_min: 1,
-        version_max: v2::VERSION,
+        version_max: version::CURRENT,
         ..Hello::default()
     };
     let mut bytes = BytesMut::new();
@@ -60,7 +61,7 @@ fn prepare(address: &str, shard: u16, append_count: usize) -> (TcpStream, Vec<By
         let mut byte = [0];
         socket.read_exact(&mut byte).expect("a welcome");
         assembler.push(byte);
-        if let Some(Received::V1(welcome)) = assembler.next_any().expect("valid frames") {
+        if let Some(Received::Frame(welcome)) = assembler.next().expect("valid frames") {
             break FrameWriter::new(welcome.header.cluster_tag);
         }
     };

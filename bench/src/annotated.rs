@@ -75,7 +75,6 @@ impl<T> Annotated<T> {
 
 impl Annotated<Report> {
     /// Adds what the readers, the subscribers and the hiccup meter have measured, and the estimates of all rows.
-    #[doc(hidden)]
     pub fn add_latencies(
         &mut self,
         tally: &Tally,
@@ -138,14 +137,12 @@ impl Annotated<Vec<Report>> {
 
 impl Objective {
     /// Like `missed_by`, and also judges the delivery to subscribers.
-    #[doc(hidden)]
     #[must_use]
     pub fn missed_by_annotated(&self, run: &Annotated<Report>) -> Option<String> {
         self.missed_with(&run.document, run.delivery.first())
     }
 
     /// The report of a search that has used `missed_by_annotated`.
-    #[doc(hidden)]
     #[must_use]
     pub fn report(
         self,

@@ -25,7 +25,6 @@ const ROUND_TRIP_COUNT: usize = 200;
 const ROUND_TRIP_TIME: Duration = Duration::from_millis(200);
 
 /// What the nodes have measured since they started.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Snapshot {
     pub statuses: Vec<NodeReport>,
@@ -46,7 +45,6 @@ impl Snapshot {
 }
 
 /// The median round trip to a log's leader, if it has one.
-#[doc(hidden)]
 pub async fn round_trip(client: &Client, log: &str) -> Option<Nanos> {
     let (group, started) = (client.log_id(log)?, clock::now());
     let mut round_trips = Latencies::default();
@@ -102,7 +100,6 @@ type Means = BTreeMap<(Part, Option<NodeId>), f64>;
 impl Causes {
     /// Explains the appends between two snapshots. `tally` is `None` if the load came from elsewhere.
     /// Returns `None` if too few were timed, as with leaders of release 0.1.3.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(
         before: &Snapshot,
@@ -139,7 +136,6 @@ impl Causes {
     }
 
     /// The breakdown by stage. It sees no wait in the client, so its longest part comes from `causes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn breakdown(
         causes: Option<&Self>,

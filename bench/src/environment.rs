@@ -8,7 +8,6 @@ use humantime::format_rfc3339_seconds;
 use serde::{Deserialize, Serialize};
 
 /// Whether this is a build of the `dev` profile, which optimises little.
-#[doc(hidden)]
 pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
 /// A snapshot of this machine and build.

@@ -1,5 +1,7 @@
 //! Load generation and latency measurement for Ringwood, and the latency floor of the machine.
 //!
+//! **It is internal, and has no stable API.** Use `ringwood bench`.
+//!
 //! | Modules | Purpose |
 //! | --- | --- |
 //! | `schedule`, `payload` | when appends are due, and their sizes |
@@ -19,15 +21,14 @@
 //! | `gossip` | load and accuracy of failure detection |
 //! | `findings`, `html`, `comparison` | the HTML report |
 
+#![allow(missing_docs, reason = "the crate is internal")]
+
 pub mod annotated;
 pub mod breakdown;
 pub mod causes;
 pub mod comparison;
-#[doc(hidden)]
 pub mod control;
-#[doc(hidden)]
 pub mod delivery;
-#[doc(hidden)]
 pub mod difference;
 pub mod environment;
 pub mod failover;
@@ -41,9 +42,7 @@ pub mod histogram;
 pub mod html;
 mod in_flight;
 pub mod intervals;
-#[doc(hidden)]
 pub mod kafka;
-#[doc(hidden)]
 pub mod ledger;
 pub mod levers;
 mod load;
@@ -58,7 +57,6 @@ pub mod report;
 mod rounding;
 mod runs;
 pub mod schedule;
-#[doc(hidden)]
 pub mod stamp;
 pub mod sweep;
 pub mod tally;

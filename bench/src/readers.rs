@@ -36,7 +36,6 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// Some readers, and what they read.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Group {
     /// So many readers take the logs round-robin, one each.
@@ -120,7 +119,6 @@ impl Readers {
     ///
     /// # Errors
     /// [`StartError`].
-    #[doc(hidden)]
     pub async fn start_native<E, F>(
         logs: Vec<String>,
         group: Group,
@@ -146,7 +144,6 @@ impl Readers {
     ///
     /// # Errors
     /// [`StartError::Thread`].
-    #[doc(hidden)]
     pub async fn start_kafka<E: Send + 'static>(
         cluster: &kafka::Cluster,
         group: Group,
@@ -215,14 +212,12 @@ impl Readers {
     }
 
     /// Where the load generator enters the records that these readers must get, if they follow.
-    #[doc(hidden)]
     #[must_use]
     pub fn ledger(&self) -> Option<Arc<Ledger>> {
         self.ledger.clone()
     }
 
     /// Like [`end`](Self::end), but first waits for the missing records, until none has arrived for `timeout`.
-    #[doc(hidden)]
     pub async fn finish(self, timeout: Duration, control: &Control) -> Received {
         let missing = || self.ledger.as_ref().map_or(0, |it| it.missing_count());
         let arrivals = async {

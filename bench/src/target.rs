@@ -34,7 +34,6 @@ impl ClusterTarget {
     /// Runs [`workload::run`] on this cluster.
     ///
     /// The future is boxed so that this crate compiles the load loop. The binary is not optimised.
-    #[doc(hidden)]
     pub fn run<'a>(
         &'a self,
         plan: &'a Plan,
@@ -43,7 +42,6 @@ impl ClusterTarget {
     }
 
     /// As `run`, until `control` stops it. The records are owed to the readers of `ledgers`.
-    #[doc(hidden)]
     pub fn run_under<'a>(
         &'a self,
         plan: &'a Plan,

@@ -34,7 +34,7 @@ impl Cluster {
     fn new(members: u64, total: u64, rack_count: u64) -> Self {
         let voter =
             |id| Voter { id: NodeId(id), name: format!("n{id}"), address: format!("h:{id}") };
-        let founders = Topology::fixed(&[1, 2, 3].map(voter), &[], &Placement::SINGLE);
+        let founders = Topology::founding(&[1, 2, 3].map(voter), &[], &Placement::SINGLE);
         let (catalog, health) = (Catalog::founding(founders), Health::default());
         let mut it = Self { catalog, health, entry_count: 0 };
         it.catalog.enable();

@@ -6,12 +6,6 @@
 //! To add a bug, add a variant and a hook, then run `BUGS_UPDATE=1 cargo test --workspace --test bugs`.
 //! List a bug above the shard in `ops/tests/cluster/model/bugs.rs` instead.
 
-#[cfg(feature = "bugs")]
-mod compat;
-
-#[cfg(feature = "bugs")]
-pub use compat::{Switch, choose};
-
 macro_rules! bugs {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
         /// An injectable bug. Those taken from other systems cite the original report.
@@ -145,8 +139,6 @@ bugs! {
     RefusalNotCommitted,
     /// A node proposes a request after its caller has stopped waiting.
     RequestDeadlineIgnored,
-    /// A request of a 0.1.1 client is treated as if it had been sent just now.
-    RequestStampedOnArrival,
     /// NATS GHSA-38x3-76xf-cq45: a connection without a handshake is treated as a client.
     HandshakeSkipped,
     /// NATS CVE-2026-27889: an out-of-range index from a peer crashes the process.
@@ -261,11 +253,9 @@ UncommittedFenceIgnored,
 
 #[cfg(feature = "bugs")]
 impl Bug {
-    /// Finds a bug by its variant name, or by its number in [`Switch`].
+    /// Finds a bug by its variant name.
     pub fn named(name: &str) -> Option<Self> {
-        let by_name = Self::ALL.iter().find(|bug| format!("{bug:?}") == name);
-        let by_number = Switch::ALL.iter().find(|old| format!("{old:?}") == name);
-        by_name.copied().or(by_number.copied().map(Self::from))
+        Self::ALL.iter().copied().find(|bug| format!("{bug:?}") == name)
     }
 }
 

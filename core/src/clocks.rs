@@ -252,8 +252,6 @@ impl NodeTime {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reading {
-    /// The peer's release does not report its clock.
-    Unsupported,
     Awaited,
     /// Its clock showed `time` at some moment since `asked_at`.
     Taken {
@@ -285,30 +283,6 @@ impl Clocks {
         })
     }
 
-    /// The largest value that a quorum has reported.
-    ///
-    /// A replica of an older release reports nothing, and counts like the most cautious of the others. For
-    /// the first seconds that includes silent ones, which may be about to connect.
-    pub(crate) fn reached<T: Copy + Ord>(
-        &self,
-        now: Nanos,
-        members: Membership<'_>,
-        value: impl Fn(NodeId) -> Option<T>,
-    ) -> Option<T> {
-        let older_since = |node: &NodeId| match self.0.get(node) {
-            Some((at, Reading::Unsupported)) => Some(*at),
-            _ => None,
-        };
-        members.reached(|node| {
-            let Some(since) = older_since(&node) else {
-                return value(node);
-            };
-            let others = members.members().iter().filter(|it| older_since(it).is_none());
-            let counts = |it: &Option<T>| it.is_some() || now.since(since) < REPORT_TTL;
-            others.map(|it| value(*it)).filter(counts).min()?
-        })
-    }
-
     /// The bounds for the data of a log. `None` unless a quorum of its members has reported.
     ///
     /// A sole voter has no other replica to outvote it, so its data must be old both by `own` and by the bounds
@@ -329,15 +303,15 @@ impl Clocks {
             _ if node == me => Some((own, own)),
             range => range,
         };
-        let earliest = self.reached(now, members, |node| Some(range(node)?.0))?;
-        let Reverse(latest) = self.reached(now, members, |node| Some(Reverse(range(node)?.1)))?;
+        let earliest = members.reached(|node| Some(range(node)?.0))?;
+        let Reverse(latest) = members.reached(|node| Some(Reverse(range(node)?.1)))?;
         let is_confirmed = members.is_quorum(|node| range(node).is_some());
         Some(TimeBounds { is_confirmed, ..TimeBounds::confirmed(earliest, latest) })
     }
 
     /// The bounds that `own` and the current reports give. `None` without a current report.
     fn bounds(&self, now: Nanos, own: u64) -> Option<TimeBounds> {
-        let mut times: SmallVec<[u64; VOTER_COUNT_MAX]> = self.times(now, own).collect();
+        let mut times: SmallVec<u64, VOTER_COUNT_MAX> = self.times(now, own).collect();
         if times.is_empty() {
             return None;
         }

@@ -16,13 +16,10 @@ pub const RECORD_SIZE_MAX: usize = 1 << 20;
 /// The highest limit that a log can have. Such a record fits in a Kafka request, and readers hold it in memory.
 pub const LARGE_RECORD_SIZE_MAX: usize = 24 << 20;
 /// The most that the records of a new Kafka batch may take after decompression.
-#[doc(hidden)]
 pub const LARGE_PLAIN_SIZE_MAX: usize = 32 << 20;
 /// Largest body of a large append, before and after decompression. Compaction adds a little to a record.
-#[doc(hidden)]
 pub const LARGE_BODY_SIZE_MAX: usize = LARGE_PLAIN_SIZE_MAX + (1 << 20);
 /// The part of that body that a client puts in one block.
-#[doc(hidden)]
 pub const LARGE_FRAGMENT_SIZE: usize = 1 << 20;
 /// Largest key of a record. It also counts against the size of the record.
 pub const KEY_SIZE_MAX: usize = 64 << 10;
@@ -88,7 +85,6 @@ pub const SEGMENT_WRITE_COUNT_MAX: usize = 256;
 
 /// A shard with this many logs stores small segment writes in packs. With fewer, the journal holds enough
 /// of each log for a write of its own.
-#[doc(hidden)]
 pub const PACK_LOG_COUNT_MIN: usize = 512;
 
 /// Small logs are relocated until they fill 1/8 of the journal. This bounds the extra writes.
@@ -170,9 +166,6 @@ pub const FETCH_WAITING_MAX: usize = 4096;
 
 /// Concurrent disk reads per shard. Beyond this, clients are told to retry.
 pub const LOAD_COUNT_MAX: usize = 256;
-
-/// Unused: the number of concurrent reads for sequential readers follows the latency of the journal.
-pub const AHEAD_STREAM_COUNT_MAX: usize = 4;
 
 /// Bytes of one chunk for a peer that catches up: large enough to be sequential for the disk, small
 /// enough not to hold up the sender's other work.
@@ -263,14 +256,12 @@ pub const SHARD_COUNT_MAX: usize = 64;
 
 /// Bytes in a shard's queue of forwarded requests and replies: a few of the largest frames. When a
 /// sender holds as much again, it stops reading from the clients concerned.
-#[doc(hidden)]
 pub const SHARD_QUEUE_SIZE_MAX: usize = 4 << 20;
 
 /// Status requests that wait for the other shards' answers, each normally for one turn.
 pub(crate) const SURVEY_COUNT_MAX: usize = 1024;
 
 /// Nodes of a cluster, including those that wait to be added.
-#[doc(hidden)]
 pub const NODE_COUNT_MAX: usize = 4096;
 
 /// A node's `HOST:PORT`, in bytes: the longest DNS name and a port.

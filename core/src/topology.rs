@@ -81,6 +81,10 @@ pub fn are_foreign(one: u64, other: u64) -> bool {
     one != other && one.min(other) > 0
 }
 
+/// What a node reports while [`Topology::takes_writes`] is false.
+pub const AWAITS_LEVEL: &str = "the cluster takes no writes until a majority of the catalog's nodes \
+    runs and has committed feature level 6; start the other nodes with this release";
+
 /// The formats and rules that every node of a cluster supports. It only rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "StoredLevel", into = "StoredLevel")]
@@ -101,11 +105,13 @@ impl Level {
     pub const V5: Self = Self(5);
     /// Release 0.1.7: recorded topics, and defaults for new topics.
     pub const V6: Self = Self(6);
+    /// The lowest level at which a cluster takes writes. The nodes raise an older cluster to it.
+    pub const OLDEST: Self = Self::V6;
     /// The highest level that this release supports.
     pub const LATEST: Self = Self::V6;
 }
 
-/// Release 0.1.1 stores a flag. It cannot parse a number, so it never uses a state of a higher level.
+/// Levels 0 and 1 are stored as a flag.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredLevel {
@@ -143,25 +149,23 @@ pub struct Topology {
     pub shard_count: u16,
     /// The nodes that may connect as peers. A removed node does not find itself here.
     pub nodes: BTreeMap<NodeId, Arc<Node>>,
-    /// All logs, including [`CATALOG`] if there is one.
+    /// All logs, including [`CATALOG`].
     pub logs: BTreeMap<GroupId, Arc<Log>>,
     /// A missing group below this one was deleted. Groups are never reused.
     pub next_group: GroupId,
-    /// The bytes per second that a node may send to new replicas. It is stored from [`Level::V2`] on.
+    /// The bytes per second that a node may send to new replicas.
     #[serde(default, skip_serializing_if = "is_default")]
     pub move_rate_limit: Option<u64>,
-    /// It is stored from [`Level::V3`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archive: Option<Archive>,
     /// A random number that distinguishes the cluster from others with the same names, or 0 before it is
-    /// committed. This and the next are stored from [`Level::V4`] on.
+    /// committed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub identity: u64,
-    /// The latest revision that may have taken a right away. From [`Level::V5`] on, that includes the nodes' right
+    /// The latest revision that may have taken a right away. That includes the nodes' right
     /// to delete records by a log's retention or compaction.
     #[serde(default, skip_serializing_if = "is_default", rename = "access_revision")]
     pub restriction_revision: u64,
-    /// They are stored from [`Level::V6`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub topic_defaults: TopicDefaults,
 }
@@ -205,19 +209,18 @@ pub struct Log {
     /// The quorum is lost for good: the one node in `voters` takes over without the others.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_forced: bool,
-    /// The number of replicas that it should have. It is stored from [`Level::V2`] on.
+    /// The number of replicas that it should have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wanted: Option<u8>,
-    /// How closely retention follows its limits. It is stored from [`Level::V2`] on.
+    /// How closely retention follows its limits.
     #[serde(default, skip_serializing_if = "is_default")]
     pub granularity: Granularity,
-    /// A Kafka topic's settings, on its first partition. They are stored from [`Level::V2`] on.
+    /// A Kafka topic's settings, on its first partition.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// It is stored from [`Level::V2`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub compaction: Compaction,
-    /// Raises the size limit of its records. It is stored from [`Level::V3`] on.
+    /// Raises the size limit of its records.
     #[serde(default, skip_serializing_if = "is_default")]
     pub record_size_max: Option<u64>,
     /// Its kept log, once compaction has been turned on.
@@ -231,7 +234,7 @@ pub struct Log {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestorePoint>,
     /// The nodes that a Kafka client has chosen, the preferred leader first. Some may have been replaced
-    /// since. This and the next two are stored from [`Level::V3`] on.
+    /// since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assigned: Vec<NodeId>,
     /// It has three replicas for a replication factor of 2, so that it survives the loss of one.
@@ -240,13 +243,12 @@ pub struct Log {
     /// Set until it and its kept log have moved.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reassignment: Option<Reassignment>,
-    /// This and the next are stored from [`Level::V3`] on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tiering: Tiering,
     /// Identifies the backup from which it is being restored. Its clients wait meanwhile.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restoring: Option<u64>,
-    /// An operator has moved it, so balancing leaves its replicas alone. It is stored from [`Level::V5`] on.
+    /// An operator has moved it, so balancing leaves its replicas alone.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_pinned: bool,
 }
@@ -396,7 +398,7 @@ pub struct Settled {
     pub index: Index,
     /// The block's term.
     pub term: Term,
-    /// Where a forced log continues; otherwise 0. It needs [`Topology::has_leader_epochs`].
+    /// Where a forced log continues; otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub offset: u64,
 }
@@ -424,22 +426,22 @@ pub struct ReplicaSummary {
     pub is_leader: bool,
     /// It is neither unsure nor diverged, so it can count toward a quorum.
     pub is_healthy: bool,
-    /// Its shard has waited for a journal write for over a second. Release 0.1.3 omits it.
+    /// Its shard has waited for a journal write for over a second.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stalls: bool,
-    /// Given while it knows no leader. Release 0.1.3 omits it.
+    /// Given while it knows no leader.
     #[serde(default, skip_serializing_if = "is_default")]
     pub end: Option<ReplicaEnd>,
-    /// A transaction is open in it. Release 0.1.3 does not report that.
+    /// A transaction is open in it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_open_transaction: bool,
-    /// Its Raft term. Release 0.1.4 omits it.
+    /// Its Raft term.
     #[serde(default, skip_serializing_if = "is_default")]
     pub term: u64,
-    /// It lacks blocks that no peer has supplied. Release 0.1.4 omits it.
+    /// It lacks blocks that no peer has supplied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_lost_blocks: bool,
-    /// It has damage that is not repaired yet, or its files are not checked yet. Release 0.1.5 omits it.
+    /// It has damage that is not repaired yet, or its files are not checked yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_damaged: bool,
 }
@@ -548,9 +550,9 @@ impl Placement {
 }
 
 impl Topology {
-    /// A cluster without a catalog: every voter holds every log.
+    /// A cluster as initialised: every voter holds every log.
     #[must_use]
-    pub fn fixed(voters: &[Voter], logs: &[LogName], placement: &Placement) -> Self {
+    pub fn founding(voters: &[Voter], logs: &[LogName], placement: &Placement) -> Self {
         let ids: Vec<NodeId> = voters.iter().map(|voter| voter.id).collect();
         let node = |voter: &Voter| Node {
             name: voter.name.clone(),
@@ -573,23 +575,23 @@ impl Topology {
         }
     }
 
-    /// Whether the catalog has started, which enables the formats of [`Level::V1`].
+    /// The founding logs at the latest level, for tests and benchmarks that run no catalog.
+    #[cfg(feature = "sim")]
     #[must_use]
-    pub fn has_catalog(&self) -> bool {
-        self.level >= Level::V1
+    pub fn in_service(voters: &[Voter], logs: &[LogName], placement: &Placement) -> Self {
+        Self { level: Level::LATEST, identity: 1, ..Self::founding(voters, logs, placement) }
     }
 
-    /// Whether elections and recoveries change Kafka's leader epochs.
+    /// Whether the catalog has its first entry. Until then, a node knows only the logs of its own identity file.
     #[must_use]
-    pub fn has_leader_epochs(&self) -> bool {
-        self.level >= Level::V3
+    pub fn is_founded(&self) -> bool {
+        self.level > Level::V0
     }
 
-    /// Whether a segment may name ranges in journal files that any number of logs share.
-    #[doc(hidden)]
+    /// Whether the cluster has reached [`Level::OLDEST`]. Until then, only the catalog takes writes.
     #[must_use]
-    pub fn has_shared_files(&self) -> bool {
-        self.level >= Level::V5
+    pub fn takes_writes(&self) -> bool {
+        self.level >= Level::OLDEST
     }
 
     /// Whether the cluster is restored, and its first catalog entry has yet to decide the new epoch.

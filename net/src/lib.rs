@@ -60,11 +60,11 @@
 #[doc(hidden)]
 pub mod archive;
 pub mod client;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod clock;
 pub mod config;
 mod control;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod disk;
 mod event_loop;
 pub mod failure;
@@ -73,7 +73,7 @@ mod memory;
 pub mod node;
 mod notices;
 mod pipe;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub mod ring;
 pub mod security;
 mod shards;
@@ -93,5 +93,7 @@ pub use node::unpin::{unpin, unpin_unless};
 pub use node::{Node, NodeBuilder};
 #[doc(inline)]
 pub use ring::{IoBackend, IoError};
+#[doc(inline)]
+pub use ringwood_core::id::{ClusterId, GroupId, NodeId};
 #[doc(inline)]
 pub use ringwood_core::topology::Retention;

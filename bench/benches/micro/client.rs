@@ -12,10 +12,10 @@ use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{AppendReply, FetchReply};
 use ringwood_core::frame::code::{Durability, FetchOutcome, Outcome};
+use ringwood_core::frame::extension::{self, Received, batch::Packer};
 use ringwood_core::frame::greeting::{LogName, NodeAddress, Welcome};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::{self, Received, batch::Packer};
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::ClusterId;
 use ringwood_net::Client;
@@ -46,7 +46,7 @@ impl Node {
         let (mut packer, mut out, mut head) = (Packer::default(), Vec::new(), BytesMut::new());
         let mut writer = FrameWriter::new(ClusterTag::of(CLUSTER));
         for _ in 0..REPLY_COUNT_MAX {
-            let Some(Received::V1(frame)) = self.assembler.next_any().expect("a frame") else {
+            let Some(Received::Frame(frame)) = self.assembler.next().expect("a frame") else {
                 break;
             };
             match frame.message().expect("a valid body") {
@@ -74,18 +74,18 @@ impl Node {
                     writer.write(&reply, &mut head);
                 }
                 _ => {
-                    let settings = v2::Settings {
+                    let settings = extension::Settings {
                         shard_count: 1,
                         revision: 0,
                         log_shards: vec![0; self.welcome.logs.len()],
                         retention: Vec::new(),
                         next_group: u32::MAX,
                     };
-                    out.push(v2::Message::Settings(settings).frame(ClusterTag::of(CLUSTER)));
+                    out.push(extension::Message::Settings(settings).frame(ClusterTag::of(CLUSTER)));
                     writer.write(&self.welcome, &mut head);
                     // This makes appends report a wait in the client. A lone one has that only under Valgrind.
                     if self.welcome.logs.len() > 1 {
-                        let state = v2::Message::ClusterState(<_>::default());
+                        let state = extension::Message::ClusterState(<_>::default());
                         head.extend(state.frame(ClusterTag::of(CLUSTER)));
                     }
                 }

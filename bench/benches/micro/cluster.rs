@@ -8,19 +8,20 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{Append, Transfer};
 use ringwood_core::frame::code::Outcome;
+use ringwood_core::frame::extension::Received;
+use ringwood_core::frame::extension::batch::Packer;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::Received;
-use ringwood_core::frame::v2::batch::Packer;
+use ringwood_core::frame::version;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use ringwood_core::limits::FRAME_ALIGN;
 use ringwood_core::log::pins::PINS_FILE_SIZE;
 use ringwood_core::placement::Placement;
+use ringwood_core::shard::ReadBuffer;
 use ringwood_core::shard::{
-    Config, Effect, Effects, Event, Input, LogName, Request, Setup, Shape, Shard, Source, Voter,
-    WIRE_VERSION,
+    Config, Effect, Effects, Input, LogName, Setup, Shape, Shard, Source, Voter,
 };
 use ringwood_core::topology::Topology;
 
@@ -131,7 +132,7 @@ impl Node {
         };
         let (config, shape) = (config(node, log_count), Shape::STANDARD);
         let placement = &Placement::SINGLE;
-        let topology = Topology::fixed(&config.voters, &config.logs, placement).into();
+        let topology = Topology::in_service(&config.voters, &config.logs, placement).into();
         // One node leads all logs, and there is no catalog and no file to link.
         let setup = Setup {
             balances_leaders: false,
@@ -139,7 +140,7 @@ impl Node {
             shared_percent_min: None,
             ..Setup::default()
         };
-        let shard = Shard::open_in(Nanos(0), config, placement, topology, shape, setup, &mut zeros);
+        let shard = Shard::open(Nanos(0), config, placement, topology, shape, setup, &mut zeros);
         Self {
             shard: shard.expect("a new node opens on an empty disk"),
             effects: Effects::default(),
@@ -182,13 +183,13 @@ impl Node {
         for (connection, chunk) in self.received.drain(..) {
             let stream = self.streams.get_mut(&connection).expect("accepted");
             stream.push(chunk);
-            while let Some(received) = stream.next_any().expect("valid frames") {
+            while let Some(received) = stream.next().expect("valid frames") {
                 match &received {
-                    Received::V1(frame) => {
+                    Received::Frame(frame) => {
                         shard.step(now, Input::Frame { connection, frame }, effects)
                     }
-                    Received::V2(message) => {
-                        shard.step_event(now, Event::Message(connection, message), effects)
+                    Received::Extension(message) => {
+                        shard.step(now, Input::Message(connection, message), effects)
                     }
                 }
             }
@@ -251,8 +252,8 @@ impl Cluster {
         let hello = Hello {
             cluster: CLUSTER.0.to_le_bytes(),
             lane: Lane::Client.code(),
-            version_min: WIRE_VERSION,
-            version_max: WIRE_VERSION,
+            version_min: version::CURRENT,
+            version_max: version::CURRENT,
             ..Hello::default()
         };
         let mut out = BytesMut::new();
@@ -289,22 +290,6 @@ impl Cluster {
             false => node.turn(self.now),
         }
         node.spent += started.elapsed();
-        while let Some(request) = node.shard.take_request() {
-            match request {
-                Request::Share(_) => unreachable!("the setup shares no file"),
-                // The cache does not grow, as if it were full.
-                Request::AllocateSlab(_) | Request::FreeSlab(_) => {}
-                Request::Report(_) | Request::Clocks(_) | Request::Leadership(..) => {}
-                Request::Expand(..)
-                | Request::CheckFiles(_)
-                | Request::ColdRead(_)
-                | Request::Imported(_)
-                | Request::Redial(..)
-                | Request::Refused(..)
-                | Request::SetAside
-                | Request::Exclude(_) => panic!("unexpected request of appends: {request:?}"),
-            }
-        }
         let mut sends: BTreeMap<_, (Packer, Vec<Bytes>)> = BTreeMap::new();
         for effect in node.effects.list.drain(..) {
             node.completions.push(match effect {
@@ -322,10 +307,13 @@ impl Cluster {
                     if let Some(journal) = &mut node.journal =>
                 {
                     let bytes = Bytes::copy_from_slice(range_of(journal, slot, position, size));
-                    Input::Loaded { load, bytes }
+                    Input::Loaded { load, read: ReadBuffer::of(bytes) }
                 }
                 // The other reads are those of the scrub, which then waits for ever.
                 Effect::Reply { .. } | Effect::Notice(_) | Effect::Load { .. } => continue,
+                // The cache does not grow, as if it were full.
+                Effect::AllocateSlab(_) | Effect::FreeSlab(_) => continue,
+                Effect::Report(_) | Effect::Clocks(_) | Effect::Leadership(..) => continue,
                 Effect::Store(store) => {
                     if let Some(journal) = &mut node.journal {
                         let bytes = store.runs.concat();
@@ -372,8 +360,8 @@ impl Cluster {
 /// Consumes the pending replies, and counts those that report a commit.
 fn take_committed_count(replies: &mut Assembler<Bytes>) -> u64 {
     let mut count = 0;
-    while let Some(received) = replies.next_any().expect("valid frames") {
-        if let Received::V1(frame) = received
+    while let Some(received) = replies.next().expect("valid frames") {
+        if let Received::Frame(frame) = received
             && let Ok(Message::AppendReply(reply)) = frame.message()
         {
             count += u64::from(reply.outcome == Outcome::Committed.code());

@@ -71,7 +71,7 @@ impl Format for Frames {
         let mut count = 0;
         for chunk in chunks(stream) {
             self.assembler.push(chunk);
-            while let Some(frame) = self.assembler.next().expect("valid frames") {
+            while let Some(frame) = self.assembler.next_frame().expect("valid frames") {
                 black_box(frame.message().expect("a valid body"));
                 assert_eq!(frame.payload().sum(), frame.header.payload_sum);
                 count += 1;

@@ -13,7 +13,6 @@ use serde::Serialize;
 
 use crate::environment::Environment;
 
-#[doc(hidden)]
 pub use udp::Loopback;
 
 const SECOND: Nanos = Nanos::from_millis(1_000);
@@ -55,7 +54,6 @@ pub struct Report {
 }
 
 /// Idle load per member, and crash detection.
-#[doc(hidden)]
 #[derive(Debug, Serialize)]
 pub struct Detection {
     pub idle_packets_per_period: f64,
@@ -140,7 +138,6 @@ fn join(members: usize, seed: u64) -> Join {
 }
 
 /// A fully joined cluster that runs any gossip implementation.
-#[doc(hidden)]
 pub trait Members {
     fn now(&self) -> Nanos;
     fn run(&mut self, span: Nanos);
@@ -173,7 +170,6 @@ impl<N: Network> Members for Cluster<N> {
 }
 
 /// Starts a fully joined cluster of Ringwood's gossip.
-#[doc(hidden)]
 pub fn joined(network: impl Network, plan: Plan) -> impl Members {
     let mut cluster = Cluster::new(network, plan.members, plan.seed);
     cluster.start_joined();
@@ -181,7 +177,6 @@ pub fn joined(network: impl Network, plan: Plan) -> impl Members {
 }
 
 /// Measures the idle load, then crashes members one after another.
-#[doc(hidden)]
 pub fn detect(mut cluster: impl Members, plan: Plan) -> Detection {
     cluster.run(IDLE_TIME);
     let rate = |total: u64, per: Nanos| {

@@ -8,7 +8,6 @@ use bytes::{Buf, BufMut, Bytes};
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::Nanos;
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 use super::wire::{Reply, malformed};
 use crate::stamp;
@@ -57,7 +56,8 @@ impl Compression {
                 encoder.write_all(plain)?;
                 encoder.finish()?
             }
-            Self::Zstd => compress_to_vec(plain, CompressionLevel::Fastest),
+            // The Java client's level.
+            Self::Zstd => zrip_encode::compress(plain, 3).map_err(io::Error::other)?,
         })
     }
 }

@@ -111,7 +111,6 @@ impl Comparison {
 
     /// The answers are slow. A caller that `needs_agreement` would only ask again, so it goes on waiting unless it has
     /// that. The host's requests end by themselves.
-    #[doc(hidden)]
     pub fn on_silence(&mut self, needs_agreement: bool) {
         assert!(self.is_open(), "no answer is awaited");
         if !needs_agreement || self.likeness() == Likeness::Same {

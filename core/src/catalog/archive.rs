@@ -5,15 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, Check, Refusal};
 use crate::id::{GroupId, NodeId};
 use crate::topology::{
-    Archive, ArchiveUse, Claim, Grace, GraceChange, KAFKA_GROUPS_LOG, Level, Log, Tiering,
-    is_default,
+    Archive, ArchiveUse, Claim, Grace, GraceChange, KAFKA_GROUPS_LOG, Log, Tiering, is_default,
 };
 
 const LOCATION_SIZE_MAX: usize = 1024;
 /// Claims pile up only while the store refuses them.
 const CLAIM_COUNT_MAX: usize = 1024;
 
-/// A change to where a log's records are. It needs [`Level::V3`].
+/// A change to where a log's records are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StorageChange {
@@ -33,7 +32,7 @@ pub struct StorageChange {
 
 impl StorageChange {
     /// Whether it means anything to a log without such settings.
-    pub(super) fn needs_level_3(&self) -> bool {
+    pub(super) fn changes_storage(&self) -> bool {
         !is_default(&Tiering::default().changed(self.tiering)) || self.restoring.is_some()
     }
 }
@@ -49,14 +48,12 @@ fn check_location(location: &str) -> Result<(), Refusal> {
 impl Catalog {
     /// The archive that a new folder at this location would replace.
     pub fn abandoned_archive(&self, location: &str) -> Result<&Archive, Refusal> {
-        self.require_level(Level::V4, "abandoned archives")?;
         check_location(location)?;
         self.require_archive()
     }
 
     /// The id that the archive would have at this location. It is `new_id` unless there are objects to keep.
     pub fn archive_id(&self, location: &str, new_id: u64) -> Result<u64, Refusal> {
-        self.require_level(Level::V3, "tiered logs")?;
         check_location(location)?;
         let uploading = self.user_logs().find(|(_, log)| log.tiering.is_on());
         match (&self.topology.archive, uploading) {
@@ -186,9 +183,6 @@ impl Catalog {
         change: StorageChange,
         compacts: bool,
     ) -> Result<(), Refusal> {
-        if change.needs_level_3() {
-            self.require_level(Level::V3, "tiered and restored logs")?;
-        }
         let new = log.tiering.changed(change.tiering);
         if new.is_on() && !log.tiering.is_on() {
             self.require_archive()?;

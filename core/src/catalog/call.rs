@@ -29,8 +29,7 @@ pub enum Request {
     /// [`Accepted`]. `id` is random, and the same in every copy. Release 0.1.1 sends no guard.
     Apply {
         id: u64,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        guard: Option<Guard>,
+        guard: Guard,
         change: Change,
         if_version: Option<u64>,
         /// The user for whom a node makes the change, such as a client of its Kafka listener.
@@ -49,12 +48,7 @@ pub enum Request {
     /// `()`, once every node has been told to balance its leaders.
     BalanceLeaders,
     /// [`lease::Answer`], and the offset that follows the entry.
-    Lease {
-        id: u64,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        guard: Option<Guard>,
-        command: lease::Command,
-    },
+    Lease { id: u64, guard: Guard, command: lease::Command },
     /// `Vec<LeaseInfo>`.
     Leases,
     /// `Vec<LeaseInfo>`: those whose names start with this text. Release 0.1.1 refuses it.
@@ -75,11 +69,11 @@ impl Request {
     /// A lease request. Its id and guard are set when it is sent.
     #[must_use]
     pub fn lease(command: lease::Command) -> Self {
-        Self::Lease { id: 0, guard: None, command }
+        Self::Lease { id: 0, guard: Guard::default(), command }
     }
 
     /// The id and the guard, if this is a write.
-    pub fn as_write(&mut self) -> Option<(&mut u64, &mut Option<Guard>)> {
+    pub fn as_write(&mut self) -> Option<(&mut u64, &mut Guard)> {
         match self {
             Self::Apply { id, guard, .. } | Self::Lease { id, guard, .. } => Some((id, guard)),
             _ => None,
@@ -128,11 +122,11 @@ pub enum Local {
     SelfCheck,
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
-    /// `()`, once the node has a catalog.
+    /// `()`, once the node has a catalog. Only a node of release 0.1.7 can lack one.
     EnableCatalog,
     /// [`Level`]: the highest for which the node's directory is marked, after marking it for this one.
     MarkLevel(Level),
-    /// [`Level`]: the highest that the node's release supports. Release 0.1.2 refuses it.
+    /// [`Level`]: the highest that the node's release supports.
     LatestLevel,
     /// `()`.
     BalanceLeaders,
@@ -140,9 +134,6 @@ pub enum Local {
     Listener(serde_json::Value),
     /// `Option<String>`: why the node cannot use the archive with this location and id.
     ProbeArchive(String, u64),
-    /// `Option<(Claim, bool)>`: the newest claim that the node finds in the archive with this location and id,
-    /// and whether the marker with this number is there. Only release 0.1.4 writes markers, and 0.1.3 refuses it.
-    FindMarker(String, u64, u64),
     /// `Option<bool>`: whether the archive at this location has an object with this path and size, if the node
     /// can tell. Release 0.1.4 refuses this request and the next two.
     FindObject(String, String, u64),
@@ -200,7 +191,7 @@ pub enum CallError {
     Unavailable(String),
     /// The entry was proposed, and may still commit.
     Unknown,
-    /// Only a write with a guard gets this.
+    /// The write's guard is too old.
     Stale(Stale),
 }
 

@@ -29,8 +29,6 @@ pub enum Next {
 #[derive(Debug)]
 pub enum Fault {
     Reply(CallError),
-    /// The node runs release 0.1.0.
-    NoCatalog,
     /// The node refused the connection's credentials.
     Denied(String),
     /// The connection failed.
@@ -62,7 +60,6 @@ pub struct Caller {
     in_doubt_count: usize,
     /// A `Restart` or `Fail` that `poll` has yet to return.
     decided: Option<Next>,
-    without_catalog: BTreeSet<usize>,
     denying: BTreeSet<usize>,
     denial: Option<String>,
     unavailable: Option<String>,
@@ -78,7 +75,6 @@ impl Caller {
 
     /// Takes the time at which each node last carried a part of a slow request or reply. While that goes on, no further
     /// node is asked, and the request does not fail.
-    #[doc(hidden)]
     pub fn on_progress(&mut self, progress_at: impl Fn(usize) -> Nanos) {
         if let Some(at) = self.busy.iter().map(|node| progress_at(*node)).max() {
             self.ask_at = self.ask_at.max(at.after(self.hedge));
@@ -108,14 +104,14 @@ impl Caller {
         Next::Ask(node)
     }
 
-    /// The guard for a copy of the write that is about to be sent. A node of release 0.1.1 has no stamp.
-    pub fn on_stamp(&mut self, now: Nanos, stamp: Option<Stamp>) -> Option<Guard> {
+    /// The guard for a copy of the write that is about to be sent.
+    pub fn on_stamp(&mut self, now: Nanos, stamp: Stamp) -> Guard {
         self.in_doubt_count += 1;
         // The node read its clock before `now`, so its deadline does not come after the caller's.
-        stamp.map(|stamp| Guard {
+        Guard {
             seen: *self.seen.get_or_insert(stamp.seen),
             deadline: stamp.now.after(self.deadline.since(now)),
-        })
+        }
     }
 
     /// An attempt has ended. `was_stamped` says whether it got as far as [`on_stamp`](Self::on_stamp).
@@ -145,10 +141,6 @@ impl Caller {
             }
             Fault::Reply(CallError::Unavailable(reason)) => self.unavailable = Some(reason),
             Fault::Reply(CallError::Unknown) => {}
-            Fault::NoCatalog if self.without_catalog.insert(node) || self.in_doubt_count > 0 => {}
-            Fault::NoCatalog => {
-                self.decided = Some(Next::Fail(Failure::Refused(Refusal::not_upgraded())))
-            }
             Fault::Denied(denial) => {
                 self.denial = Some(denial);
                 // Another node may have newer grants or another certificate.

@@ -136,9 +136,9 @@ pub enum Change {
     SetTopicDefaults(DefaultChanges),
 }
 
+#[doc(hidden)]
 impl Change {
     /// The changes in `Several`, or else this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn parts(&self) -> &[Self] {
         match self {
@@ -148,7 +148,6 @@ impl Change {
     }
 
     /// Whether it changes users, rights or quotas.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_about_access(&self) -> bool {
         matches!(
@@ -161,58 +160,15 @@ impl Change {
         )
     }
 
-    /// The part of it that needs feature level 3, and that a node of an earlier release would ignore.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level_3_feature(&self) -> Option<&'static str> {
-        let (Self::CreateLogs(_, it)
-        | Self::AlterLogs(_, it)
-        | Self::CreateTopic(_, it, _)
-        | Self::AlterTopic(_, it, _)) = self
-        else {
-            return None;
-        };
-        match it.record_size_max.is_some_and(|it| it != u64::MAX) {
-            true => Some("records above 1 MiB"),
-            false => it.storage.needs_level_3().then_some("tiered and restored logs"),
-        }
-    }
-
-    /// The part of it that needs feature level 4. A node of an earlier release might grant more than it says.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level_4_feature(&self) -> Option<&'static str> {
-        match self {
-            Self::Grant { grants, .. } => grants.iter().find_map(Grant::level_4_feature),
-            Self::Revoke { grants, .. } => {
-                grants.iter().filter(|it| it.is_exact).find_map(Grant::level_4_feature)
-            }
-            Self::ThrottleMoves(_) => Some("separate throttles"),
-            Self::HealAfter(_) | Self::Heal(_) => Some("automatic repairs"),
-            _ => self.revokes_certificate().then_some("revoked certificates"),
-        }
-    }
-
-    /// The part of it that needs feature level 6, and that a node of an earlier release cannot parse.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level_6_feature(&self) -> Option<&'static str> {
-        let sets_defaults = self.parts().iter().any(|it| matches!(it, Self::SetTopicDefaults(_)));
-        sets_defaults.then_some("defaults for new topics")
-    }
-
-    #[doc(hidden)]
     #[must_use]
     pub fn revokes_certificate(&self) -> bool {
         matches!(self, Self::Access(all) if all.iter().any(|it| matches!(it, AccessChange::RevokeCertificate(_))))
     }
 
     /// Makes `CreateLogs` or `AlterLogs` also change the topic settings of the first log that it names.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_settings(self, settings: SettingChanges) -> Self {
         match self {
-            // Release 0.1.1 understands the plain change, but would ignore its compaction.
             Self::CreateLogs(_, options) | Self::AlterLogs(_, options)
                 if settings.is_empty() && is_default(&options.compaction) =>
             {
@@ -225,7 +181,6 @@ impl Change {
     }
 
     /// Makes a creation put each log on these nodes, of which the first is its preferred leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_assignment(self, nodes: Vec<Vec<NodeId>>) -> Self {
         match self {
@@ -272,12 +227,6 @@ impl LogOptions {
     /// every member, and grows when members are added.
     pub fn replicas(self, count: usize) -> Self {
         Self { replicas: Some(count), ..self }
-    }
-
-    /// Counts one of three `replicas` as a spare. It has no effect below feature level 3.
-    #[doc(hidden)]
-    pub fn spare(self, has_spare: bool) -> Self {
-        Self { has_spare, ..self }
     }
 
     /// Deletes records after this age, rounded up to seconds. `None`, the default, keeps them.
@@ -349,60 +298,9 @@ impl LogOptions {
         self
     }
 
-    /// Sets [`Log::restoring`] of a new log, or clears it.
-    #[doc(hidden)]
-    pub fn restoring(mut self, source: Option<u64>) -> Self {
-        self.storage.restoring = Some(source.unwrap_or(0));
-        self
-    }
-
-    /// Lets the readers of this epoch continue at `end` in a log that is being restored.
-    #[doc(hidden)]
-    pub fn continuing(mut self, epoch: i32, end: u64) -> Self {
-        (self.storage.restored_epoch, self.storage.restored_end) = (Some(epoch), Some(end));
-        self
-    }
-
-    /// Gives a new log the settings of this one, except for its replicas.
-    #[doc(hidden)]
-    pub fn like(log: &Log) -> Self {
-        Self {
-            retain_seconds: log.retention.map(|it| it.seconds.unwrap_or(u64::MAX)),
-            retain_bytes: log.retention.and_then(|it| it.bytes),
-            granularity: log.granularity,
-            compaction: log.compaction,
-            record_size_max: log.record_size_max,
-            storage: StorageChange { tiering: log.tiering, ..StorageChange::default() },
-            ..Self::default()
-        }
-    }
-
-    /// Says that the change creates, grows or alters a topic, and not single logs.
-    #[doc(hidden)]
-    pub fn for_topic(mut self) -> Self {
-        self.is_topic = true;
-        self
-    }
-
     /// Whether these options set or lift retention or compaction.
     pub(super) fn changes_limits(&self) -> bool {
         self.retain_seconds.or(self.retain_bytes).is_some() || !is_default(&self.compaction)
-    }
-
-    /// Whether these options can make a log delete records that it would have kept.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn can_delete(&self) -> bool {
-        let limits = self.retention(Retention::default()).unwrap_or_default();
-        let can_compact = self.compaction.on != Some(false) && !is_default(&self.compaction);
-        limits != Retention::default() || can_compact
-    }
-
-    /// Whether `logs` have the settings of `model` once these options apply to all of them.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn aligns(self, model: &Log, logs: &[&Log]) -> bool {
-        self.following(model, logs) == self
     }
 
     /// Takes each setting that is not set from `model`, if one of `logs` differs in it.
@@ -435,21 +333,6 @@ impl LogOptions {
         self
     }
 
-    /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.
-    #[doc(hidden)]
-    pub fn segment_size(mut self, bytes: Option<u64>) -> Self {
-        self.granularity.bytes = Some(bytes.unwrap_or(u64::MAX));
-        self
-    }
-
-    /// Kafka's `segment.ms`: how far the log may exceed its age limit. `None` restores the default.
-    #[doc(hidden)]
-    pub fn segment_time(mut self, time: Option<Duration>) -> Self {
-        let millis = time.and_then(|time| u64::try_from(time.as_millis()).ok());
-        self.granularity.millis = Some(millis.unwrap_or(u64::MAX));
-        self
-    }
-
     /// `current` with the limits that are set; `None` if none is.
     pub(super) fn retention(&self, current: Retention) -> Option<Retention> {
         self.retain_seconds.or(self.retain_bytes)?;
@@ -458,6 +341,72 @@ impl LogOptions {
             bytes: limit(self.retain_bytes, current.bytes),
             seconds: limit(self.retain_seconds, current.seconds),
         })
+    }
+}
+
+#[doc(hidden)]
+impl LogOptions {
+    /// Counts one of three `replicas` as a spare. It has no effect below feature level 3.
+    pub fn spare(self, has_spare: bool) -> Self {
+        Self { has_spare, ..self }
+    }
+
+    /// Sets [`Log::restoring`] of a new log, or clears it.
+    pub fn restoring(mut self, source: Option<u64>) -> Self {
+        self.storage.restoring = Some(source.unwrap_or(0));
+        self
+    }
+
+    /// Lets the readers of this epoch continue at `end` in a log that is being restored.
+    pub fn continuing(mut self, epoch: i32, end: u64) -> Self {
+        (self.storage.restored_epoch, self.storage.restored_end) = (Some(epoch), Some(end));
+        self
+    }
+
+    /// Gives a new log the settings of this one, except for its replicas.
+    pub fn like(log: &Log) -> Self {
+        Self {
+            retain_seconds: log.retention.map(|it| it.seconds.unwrap_or(u64::MAX)),
+            retain_bytes: log.retention.and_then(|it| it.bytes),
+            granularity: log.granularity,
+            compaction: log.compaction,
+            record_size_max: log.record_size_max,
+            storage: StorageChange { tiering: log.tiering, ..StorageChange::default() },
+            ..Self::default()
+        }
+    }
+
+    /// Says that the change creates, grows or alters a topic, and not single logs.
+    pub fn for_topic(mut self) -> Self {
+        self.is_topic = true;
+        self
+    }
+
+    /// Whether these options can make a log delete records that it would have kept.
+    #[must_use]
+    pub fn can_delete(&self) -> bool {
+        let limits = self.retention(Retention::default()).unwrap_or_default();
+        let can_compact = self.compaction.on != Some(false) && !is_default(&self.compaction);
+        limits != Retention::default() || can_compact
+    }
+
+    /// Whether `logs` have the settings of `model` once these options apply to all of them.
+    #[must_use]
+    pub fn aligns(self, model: &Log, logs: &[&Log]) -> bool {
+        self.following(model, logs) == self
+    }
+
+    /// Kafka's `segment.bytes`: how far the log may exceed its size limit. `None` restores the default.
+    pub fn segment_size(mut self, bytes: Option<u64>) -> Self {
+        self.granularity.bytes = Some(bytes.unwrap_or(u64::MAX));
+        self
+    }
+
+    /// Kafka's `segment.ms`: how far the log may exceed its age limit. `None` restores the default.
+    pub fn segment_time(mut self, time: Option<Duration>) -> Self {
+        let millis = time.and_then(|time| u64::try_from(time.as_millis()).ok());
+        self.granularity.millis = Some(millis.unwrap_or(u64::MAX));
+        self
     }
 }
 
@@ -547,7 +496,7 @@ pub enum Check {
     Outdated,
     /// A stated limit would be exceeded.
     Limit,
-    /// The cluster has no catalog yet, or a node runs an older release.
+    /// The cluster lacks the feature level, or a node or the client runs an older release.
     NotUpgraded,
     /// The user lacks a grant.
     Denied,
@@ -556,13 +505,12 @@ pub enum Check {
     Invalid,
 }
 
+#[doc(hidden)]
 impl Refusal {
-    #[doc(hidden)]
     pub fn new(check: Check, reason: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { check, reason: reason.into(), fix: fix.into() }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn outdated() -> Self {
         Self::new(
@@ -570,13 +518,6 @@ impl Refusal {
             "the cluster changed after the plan was made",
             "run the command again",
         )
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn not_upgraded() -> Self {
-        let fix = "upgrade every node, then run 'ringwood cluster upgrade'";
-        Self::new(Check::NotUpgraded, "the cluster has no catalog yet", fix)
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::Catalog;
 use crate::id::GroupId;
-use crate::topology::Level;
 
 pub(super) const REPLICA_COUNT_DEFAULT: usize = 3;
 
@@ -27,7 +26,7 @@ impl Catalog {
 
     /// Each log's wanted number of replicas.
     ///
-    /// Founding logs, and those created before [`Level::V2`], have none stored. They want what they
+    /// Founding logs, and those created at level 1, have none stored. They want what they
     /// have, or at least the default if a small cluster or a recovery may be why they have less.
     pub(super) fn wanted_counts(&self) -> impl Iterator<Item = (GroupId, usize)> {
         let had_choice = self.member_count() >= REPLICA_COUNT_DEFAULT && self.era() == 0;
@@ -45,9 +44,8 @@ impl Catalog {
         }
     }
 
-    /// Does nothing before [`Level::V2`], because release 0.1.1 must reach the same state.
     pub(super) fn set_wanted_count(&mut self, group: GroupId, count: u8) {
-        if self.topology.level >= Level::V2
+        if self.stores_wanted_counts()
             && let Some(log) = self.topology.logs.get_mut(&group)
             && log.wanted != Some(count)
         {

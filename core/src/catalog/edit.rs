@@ -6,7 +6,7 @@ use super::entry::{Alterations, NewLog, NewLogs, Roster};
 use super::{Catalog, Edit, Member, MoveRate, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::limits::SHARD_COUNT_MAX;
-use crate::topology::{CATALOG, Compaction, Level, Log, Node, replication_factor};
+use crate::topology::{CATALOG, Compaction, Log, Node, replication_factor};
 
 impl Catalog {
     pub(super) fn edit(
@@ -52,7 +52,7 @@ impl Catalog {
                 // Tools make thousands of these, which must not displace the rest of the history.
                 return Ok(Outcome::Done);
             }
-            Edit::SetLevel { level } => self.raise_level(level),
+            Edit::SetLevel { level } => self.set_level(level),
             Edit::Unregister { nodes } => self.remove_members(&nodes),
             Edit::SetAddress { node, address } => {
                 self.members.get_mut(&node).ok_or_else(Refusal::outdated)?.has_set_address = true;
@@ -146,7 +146,7 @@ impl Catalog {
             None => Outcome::Done,
         };
         let decides_deletion = !changes.retention.is_empty() || changes.compaction.is_some();
-        if decides_deletion && self.topology.level >= Level::V5 {
+        if decides_deletion && self.announces_limits() {
             self.topology.restriction_revision = self.topology.revision + 1;
         }
         for (group, count) in changes.wanted {

@@ -13,7 +13,7 @@ use super::Catalog;
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, UnixSeconds};
 use crate::raft::FORGOTTEN_TERM_COUNT;
-use crate::topology::{CATALOG, Level, Log, RestorePoint};
+use crate::topology::{CATALOG, Log, RestorePoint};
 
 const ORIGIN: u64 = 1_577_836_800;
 /// A replica that has lost its votes skips far more terms than the others can have used. Epochs skip only
@@ -56,7 +56,7 @@ impl Catalog {
 
     /// Remembers the epochs of a log that is being deleted.
     pub(super) fn retire_epochs(&mut self, group: GroupId, term: u64, time: UnixSeconds) {
-        if self.topology.level >= Level::V4
+        if self.avoids_earlier_epochs()
             && let Some(log) = self.topology.logs.get(&group)
         {
             let first = self.deleted_epochs.entry(name_hash(&log.name)).or_default();
@@ -76,7 +76,6 @@ impl Catalog {
 
     /// Whether the readers of `name` that have the epoch of a backup's log have read that log. Epochs of other
     /// names and other clusters can be equal by chance, as all start at 0.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_continued_by(&self, name: &str, log: &Log, is_foreign: bool) -> bool {
         name == log.name && !(is_foreign && self.may_have_deleted(name))
@@ -88,7 +87,8 @@ impl Catalog {
 
     /// Applies [`Edit::StartEpochs`](super::Edit::StartEpochs).
     pub(super) fn cut_logs(&mut self, cuts: Vec<(GroupId, u64, u64)>, time: UnixSeconds) {
-        let (unused, counts_terms) = (self.unused_epoch(), self.topology.level >= Level::V5);
+        let unused = self.unused_epoch();
+        let counts_terms = self.counts_terms_in_epochs();
         for (group, offset, term) in cuts {
             self.alter(group, |log| {
                 let own = log.unused_epoch(if counts_terms { term } else { 0 });
@@ -117,7 +117,7 @@ impl Catalog {
             return;
         }
         // The backup's epochs can be ahead of the clock. Two restores must differ even then.
-        let backup = self.history.front().filter(|_| self.topology.level >= Level::V4);
+        let backup = self.history.front().filter(|_| self.avoids_earlier_epochs());
         let age = backup.map_or(0, |it| time.0.saturating_sub(it.started_at));
         for log in self.topology.logs.values_mut() {
             if let Some(point) = Arc::make_mut(log).restores.last_mut() {
@@ -131,7 +131,7 @@ impl Catalog {
 
     /// Starts an epoch in a log that a recovery forces. Its offset is 0 until the log has settled.
     pub(super) fn start_epoch(&mut self, group: GroupId, epoch: i32) {
-        if self.topology.has_leader_epochs() {
+        if self.has_leader_epochs() {
             let log = self.topology.logs.get_mut(&group).expect("the log exists");
             Arc::make_mut(log).restores.push(RestorePoint::new(epoch, 0));
         }

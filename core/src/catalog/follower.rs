@@ -86,7 +86,6 @@ impl Catalog {
     }
 
     /// The same with trailing spaces, up to the size that `padded` returns for the plain size.
-    #[doc(hidden)]
     #[must_use]
     pub fn encode_padded(&self, padded: impl FnOnce(usize) -> usize) -> Vec<u8> {
         let mut json = serde_json::to_vec(self).expect("plain data");
@@ -144,11 +143,6 @@ impl Follower {
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
-    }
-
-    /// See [`Catalog::enable`].
-    pub fn enable(&mut self) {
-        self.catalog.enable();
     }
 
     /// Places a recovered state at the end of the log.
@@ -209,7 +203,7 @@ impl Follower {
         }
         if let Some(Entry { action: Action::Found { founding, .. }, .. }) = entry
             && founding != self.catalog.founding
-            && !self.catalog.topology.has_catalog()
+            && !self.catalog.topology.is_founded()
         {
             return Err(FollowError::OtherFounding);
         }

@@ -49,7 +49,6 @@ impl Catalog {
         if it == Compaction::default() {
             return Ok(());
         }
-        self.require_level_2("compacted logs")?;
         if it.lag_max_ms.is_some_and(|max| it.lag_min_ms > Some(max)) {
             let reason = "the minimum compaction lag would exceed the maximum";
             return Err(Refusal::new(Check::Invalid, reason, "change one of them"));

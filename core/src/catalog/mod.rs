@@ -30,13 +30,13 @@ mod plan;
 mod racks;
 mod reassign;
 mod recover;
+mod replay;
 pub mod request;
 mod restore;
 mod settings;
 #[cfg(test)]
 mod tests;
 mod topics;
-pub mod unguarded;
 mod view;
 mod wait;
 
@@ -49,7 +49,6 @@ use self::access::Policy;
 pub use self::change::{Change, Check, LogOptions, Plan, Refusal, Tolerance, is_valid_name};
 pub use self::disk::Disk;
 pub use self::entry::{Action, Edit, Entry, Outcome};
-#[doc(hidden)]
 pub use self::expiry::{Expiries, Expiry};
 pub use self::follower::{Applied, FollowError, Follower};
 pub use self::heal::Healer;
@@ -75,7 +74,7 @@ use crate::topology::{CATALOG, CATALOG_NAME, ERA_SHIFT, Level, Log, Node, Topolo
 
 /// Operations kept for `member history`.
 const HISTORY_COUNT_MAX: usize = 1024;
-/// Results kept at [`Level::V1`], so that a retried request is answered and not repeated.
+/// Results kept of entries without a guard, so that a retry is answered and not repeated.
 const RESULT_COUNT_MAX: usize = 256;
 
 /// The state of the catalog. Its JSON form is the snapshot format.
@@ -233,7 +232,6 @@ impl Catalog {
     }
 
     /// A topology below this revision may lack a change of a log's retention or compaction.
-    #[doc(hidden)]
     #[must_use]
     pub fn settings_revision(&self) -> u64 {
         self.topology.restriction_revision.max(self.era() << ERA_SHIFT)
@@ -264,7 +262,7 @@ impl Catalog {
         self.found_at(Level::LATEST, addressed)
     }
 
-    /// Like [`found`](Self::found), for founders that support only `level`.
+    /// Like [`found`](Self::found), for founders whose directories are marked only for `level`.
     #[must_use]
     pub fn found_at(&self, level: Level, addressed: &Topology) -> Action {
         let addresses = addressed.nodes.iter().map(|(id, node)| (*id, node.address.clone()));
@@ -285,7 +283,7 @@ impl Catalog {
     pub fn apply(&mut self, entry: Entry) -> Result<Outcome, Refusal> {
         let Entry { id, era, time, action, by } = entry;
         let is_first = matches!(action, Action::Found { .. });
-        if era != self.era() || self.topology.has_catalog() == is_first {
+        if era != self.era() || self.topology.is_founded() == is_first {
             return Err(Refusal::outdated());
         }
         self.date_restore(time);
@@ -323,7 +321,7 @@ impl Catalog {
                     self.set_address(id, address);
                 }
                 self.instance = id.max(1);
-                self.raise_level(level.unwrap_or(Level::V1));
+                self.set_level(level.unwrap_or(Level::V1));
                 self.topology.revision += 1;
                 self.record(time, format!("start the catalog with {} nodes", self.members.len()));
             }
@@ -358,7 +356,7 @@ impl Catalog {
             }
             Action::Lease(command) => {
                 self.leases.follow_clock(time);
-                let has_reserve = self.topology.level >= Level::V2;
+                let has_reserve = self.reserves_for_listeners();
                 outcome = Outcome::Lease(self.leases.apply_with(has_reserve, command));
             }
             Action::ClaimArchive { seen } => self.claim_archive(seen, id)?,
@@ -372,7 +370,7 @@ impl Catalog {
             Action::Request { .. } => return Err(Refusal::outdated()),
         }
         self.choose_identity(id);
-        if self.topology.level >= Level::V4 && old_policy.is_some_and(|it| it != self.policy) {
+        if self.announces_revocations() && old_policy.is_some_and(|it| it != self.policy) {
             self.topology.restriction_revision = self.topology.revision;
         }
         Ok(outcome)
@@ -380,19 +378,8 @@ impl Catalog {
 
     /// The identity is the random id of the entry that founds, upgrades or dates the cluster.
     fn choose_identity(&mut self, id: u64) {
-        if self.topology.level >= Level::V4 && self.topology.identity == 0 {
+        if self.has_identity() && self.topology.identity == 0 {
             self.topology.identity = id.max(1);
-        }
-    }
-
-    fn raise_level(&mut self, level: Level) {
-        if self.topology.level < Level::V2 && level >= Level::V2 {
-            self.decisions = Decisions::starting(self.era());
-        }
-        let starts_records = self.topology.level < Level::V6 && level >= Level::V6;
-        self.topology.level = self.topology.level.max(level);
-        if starts_records {
-            self.record_earlier_topics();
         }
     }
 
@@ -433,7 +420,7 @@ impl Catalog {
         let mut names: Vec<String> = known.map(|node| node.name.clone()).collect();
         self.unregister(nodes);
         names.retain(|name| self.topology.nodes.values().all(|it| it.name != *name));
-        if self.topology.level >= Level::V2 && !names.is_empty() {
+        if self.revokes_removed_nodes() && !names.is_empty() {
             Arc::make_mut(&mut self.policy).removed_nodes.extend(names);
         }
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::Moves;
 use super::{Catalog, Operation, OperationState, Outcome, Refusal};
 use crate::id::{GroupId, NodeId, UnixSeconds};
-use crate::topology::{CATALOG, Level, Settled, is_default};
+use crate::topology::{CATALOG, Settled, is_default};
 
 /// Moves in progress. Each batch costs every node a few writes of the catalog file.
 const ACTIVE_COUNT_MAX: usize = 256;
@@ -236,7 +236,7 @@ impl Catalog {
         }
         while let Some((group, _, size)) = running.pending.front() {
             // Cancelling needs the catalog, so it must not depend on a node that cannot finish a copy.
-            if *group == CATALOG && !running.active.is_empty() && self.topology.level >= Level::V2 {
+            if *group == CATALOG && !running.active.is_empty() && self.moves_catalog_last() {
                 break;
             }
             let fits = total(running.active.values().chain([size])) <= ACTIVE_SIZE_MAX;

@@ -8,7 +8,7 @@ use super::{Catalog, Check, Refusal};
 use crate::limits::{
     GROUP_COUNT_MAX, LOG_LIST_ENTRY_SIZE, LOG_LIST_SIZE_MAX, LOG_NAME_SIZE_MAX, NAME_SIZE_MAX,
 };
-use crate::topology::{Level, main_name};
+use crate::topology::main_name;
 
 impl Catalog {
     /// It runs when a creation is planned, and again when it is applied.
@@ -39,7 +39,7 @@ impl Catalog {
     /// `all` has the names of the existing logs and of the `new_count` new ones.
     fn check_room(&self, mut all: BTreeSet<&str>, new_count: usize) -> Result<(), Refusal> {
         // A Kafka listener creates its log for the first consumer group, which may come late.
-        let has_listener = self.topology.level >= Level::V2
+        let has_listener = self.reserves_for_listeners()
             && self.leases.with_prefix(KAFKA_LEASE_PREFIX).next().is_some();
         let reserved = match has_listener && all.insert(KAFKA_GROUPS_LOG) {
             true => ", counting the one reserved for Kafka's consumer groups",

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::lineage::{Cause, Fork, Lineage, Outsider};
 use super::{Action, Catalog, Refusal, is_valid_name};
 use crate::id::{Nanos, NodeId};
-use crate::topology::Level;
 
 /// A caller counts as running for this long after its last contact. It calls at least once a second.
 const CONTACT_TTL: Nanos = Nanos::from_millis(5_000);
@@ -93,7 +92,7 @@ impl Catalog {
     }
 
     pub(super) fn record_copy(&mut self, node: NodeId) -> Result<(), Refusal> {
-        if self.topology.level < Level::V6 {
+        if !self.records_copies() {
             return Err(Refusal::outdated());
         }
         let member = self.members.get_mut(&node).ok_or_else(Refusal::outdated)?;
@@ -157,9 +156,6 @@ impl Outsiders {
     /// The entry that makes the refusal of a copy outlast this process, if the catalog lacks one.
     #[must_use]
     pub fn missing_record(&self, catalog: &Catalog) -> Option<Action> {
-        if catalog.topology.level < Level::V6 {
-            return None;
-        }
         let copies = self.sightings.values().filter(|it| it.outsider.cause == Cause::Copy);
         for Sighting { outsider, .. } in copies {
             if let Some(node) = outsider.fork.author()

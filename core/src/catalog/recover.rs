@@ -72,7 +72,7 @@ impl Catalog {
         self.topology.next_group.0 = self.topology.next_group.0.saturating_add(GROUP_GAP);
         self.topology.level = self.topology.level.max(Level::V1);
         self.is_detached = true;
-        if self.topology.level >= Level::V2 {
+        if self.keeps_decisions() {
             self.decisions = Decisions::starting(self.era());
         }
         self.leases.skip_tokens(self.era(), time);
@@ -155,7 +155,6 @@ impl Catalog {
     }
 
     /// Turns off all retention and compaction in a recovered state, because the lost nodes may have lifted any of it.
-    #[doc(hidden)]
     pub fn lift_limits(&mut self) -> Vec<LiftedLimits> {
         let mut lifted = Vec::new();
         for group in Vec::from_iter(self.user_logs().map(|(group, _)| group)) {

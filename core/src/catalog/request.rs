@@ -11,7 +11,6 @@
 //! | some are no longer kept | [`Stale::Expired`] |
 //!
 //! The size of the window therefore affects only how often a client must start again, never safety.
-//! These rules need [`Level::V2`]. The guard's deadline is checked at every level.
 //!
 //! The leases of the Kafka listeners are exempt, so that a flood of requests cannot make their renewals
 //! expire. A late copy of such a request can only keep a claim for one more TTL.
@@ -26,7 +25,6 @@ use crate::bugs::{self, Bug};
 use crate::frame::sum::crc32c;
 use crate::id::Nanos;
 use crate::lease::{self, Answer, Leases, Owner};
-use crate::topology::Level;
 
 /// Approximate JSON bytes of the kept decisions: about 3,000 lease requests. It is part of the state
 /// machine, so changing it needs a new feature level.
@@ -44,7 +42,7 @@ pub struct Stamp {
 }
 
 /// The conditions of one copy of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guard {
     /// [`Stamp::seen`], the same in all copies.
     pub seen: u64,
@@ -283,7 +281,7 @@ impl Catalog {
         intent: Intent<'_>,
     ) -> Result<Prepared, CallError> {
         let is_listener = matches!(intent, Intent::Lease(command) if command.is_for_listener());
-        let is_guarded = self.topology.level >= Level::V2 && !is_listener;
+        let is_guarded = !is_listener;
         let subjects = match intent {
             Intent::Change(change, ..) => change_subjects(change),
             Intent::Lease(_) => Vec::new(),

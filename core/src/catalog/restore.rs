@@ -39,10 +39,10 @@ impl Catalog {
             next_group: GroupId(self.topology.next_group.0.saturating_add(GROUP_GAP)),
             move_rate_limit: self.topology.move_rate_limit,
             topic_defaults: self.topology.topic_defaults,
-            ..Topology::fixed(nodes, &[], &Placement::SINGLE)
+            ..Topology::founding(nodes, &[], &Placement::SINGLE)
         });
         new.enable();
-        new.raise_level(Level::LATEST);
+        new.set_level(Level::LATEST);
         // The first entry gives it an identity.
         new.instance = 1;
         new.replace_dead_after_ms = self.replace_dead_after_ms;
@@ -90,7 +90,7 @@ impl Catalog {
             }
         }
         new.topics.clone_from(&self.topics);
-        if self.topology.level < Level::V6 {
+        if !self.records_topics() {
             new.record_earlier_topics();
         }
         new.place_restored(&spread.sizes);

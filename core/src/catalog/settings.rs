@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{Catalog, Check, Refusal};
 use crate::id::GroupId;
-use crate::topology::Level;
 
 /// Settings of one log. Kafka has about 40.
 const COUNT_MAX: usize = 64;
@@ -46,33 +45,7 @@ fn size(settings: &Settings) -> usize {
     pairs.map(|(name, value)| name.len() + value.len() + PAIR_OVERHEAD).sum()
 }
 
-impl Refusal {
-    /// For a feature, named in the plural, that a node below this level would not apply.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn below_level(level: Level, feature: &str) -> Self {
-        Self::new(
-            Check::NotUpgraded,
-            format!("{feature} need feature level {}", level.0),
-            "upgrade every node, then run 'ringwood cluster upgrade'",
-        )
-    }
-}
-
 impl Catalog {
-    /// Refuses a feature, named in the plural, that release 0.1.1 would not apply.
-    pub(super) fn require_level_2(&self, feature: &str) -> Result<(), Refusal> {
-        self.require_level(Level::V2, feature)
-    }
-
-    /// Refuses a feature, named in the plural, that a node below this level would not apply.
-    pub(super) fn require_level(&self, level: Level, feature: &str) -> Result<(), Refusal> {
-        if self.topology.level >= level {
-            return Ok(());
-        }
-        Err(Refusal::below_level(level, feature))
-    }
-
     /// Checks the new settings of a log, which need not exist yet.
     pub(super) fn check_settings(
         &self,

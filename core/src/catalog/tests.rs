@@ -31,7 +31,7 @@ struct Cluster {
 fn founding(count: u64) -> Catalog {
     let voter = |id| Voter { id: NodeId(id), name: format!("n{id}"), address: format!("h:{id}") };
     let voters: Vec<_> = (1..=count).map(voter).collect();
-    let mut catalog = Catalog::founding(Topology::fixed(&voters, &[], &Placement::SINGLE));
+    let mut catalog = Catalog::founding(Topology::founding(&voters, &[], &Placement::SINGLE));
     catalog.enable();
     catalog
 }

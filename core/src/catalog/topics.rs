@@ -2,7 +2,7 @@
 //!
 //! Clients see any logs `T-0`, `T-1` and so on as a topic, but such names do not make logs share their settings.
 //! Only a record does. A change to a whole topic writes it, a change to single logs leaves it alone, and it ends
-//! with the topic's last partition. Records are stored from [`Level::V6`] on.
+//! with the topic's last partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use super::settings::Settings;
 use crate::id::GroupId;
-use crate::topology::{
-    Compaction, Granularity, Level, Log, Retention, Tiering, is_default, partition_of,
-};
+use crate::topology::{Compaction, Granularity, Log, Retention, Tiering, is_default, partition_of};
 
 /// A topic. Apart from the count, the fields are those of its first partition after the topic's last change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,11 +83,10 @@ pub(super) fn topic_of_first(log: &str) -> Option<&str> {
 impl Catalog {
     /// Whether this log is the first partition of a recorded topic. Earlier levels have no records, but store
     /// settings as text only for a topic.
-    #[doc(hidden)]
     #[must_use]
     pub fn starts_topic(&self, log: &Log) -> bool {
         match topic_of_first(&log.name) {
-            Some(topic) if self.topology.level >= Level::V6 => self.topics.contains_key(topic),
+            Some(topic) if self.records_topics() => self.topics.contains_key(topic),
             Some(_) => !log.settings.is_empty(),
             None => false,
         }
@@ -111,7 +108,7 @@ impl Catalog {
         }
     }
 
-    /// Records the topics that were given settings before [`Level::V6`].
+    /// Records the topics that were given settings before level 6.
     pub(super) fn record_earlier_topics(&mut self) {
         let with_settings = self.user_logs().filter(|(_, log)| !log.settings.is_empty());
         for first in Vec::from_iter(with_settings.map(|(group, _)| group)) {
@@ -145,7 +142,7 @@ impl Catalog {
     /// Updates the records after logs were created or deleted. A topic ends at its last partition that still
     /// exists, and takes in the logs whose numbers follow without a gap.
     pub(super) fn count_partitions(&mut self) {
-        assert!(self.topics.is_empty() || self.topology.level >= Level::V6);
+        assert!(self.topics.is_empty() || self.records_topics());
         let mut indices: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
         for (name, index) in self.topology.logs.values().filter_map(|it| partition_of(&it.name)) {
             if self.topics.contains_key(name) {

@@ -12,7 +12,7 @@ use crate::gossip::State;
 use crate::id::{GroupId, NodeId, UnixSeconds};
 use crate::topology::Retention;
 use crate::topology::{
-    CATALOG, Compaction, Granularity, Level, Tiering, TopicDefaults, Topology, is_default,
+    CATALOG, Compaction, Granularity, Tiering, TopicDefaults, Topology, is_default,
 };
 
 /// A cluster's members, logs and operations, as one node knows them.
@@ -21,9 +21,9 @@ use crate::topology::{
 pub struct Overview {
     /// Increases with every change.
     pub revision: u64,
-    /// False for a cluster of release 0.1.0 before `cluster upgrade`.
+    /// Whether the node has a catalog. Only a node of release 0.1.7 at feature level 0 has none.
     pub has_catalog: bool,
-    /// The feature level, which `cluster upgrade` raises: 0 for release 0.1.0, 1 for 0.1.1, 2 for 0.1.2.
+    /// The feature level. The nodes raise it to 6, and `cluster upgrade` raises it further.
     #[serde(default)]
     pub level: u8,
     /// Why the catalog could not confirm that this is up to date.
@@ -330,7 +330,7 @@ impl Catalog {
             is_restoring: log.restoring.is_some(),
             settings: log.settings.clone(),
         });
-        let archive = self.topology.archive.as_ref().filter(|_| self.topology.level >= Level::V5);
+        let archive = self.topology.archive.as_ref();
         Overview {
             archive_grace: archive.map(|it| it.grace.seconds()),
             archive_waiting: archive.and_then(|it| it.grace.waiting()),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{Message, Outcome, Receipt};
 use crate::frame::code::NotCommittedReason;
-use crate::frame::v2::append::Reason;
+use crate::frame::extension::append::Reason;
 use crate::limits::{
     APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, HEADERS_SIZE_MAX, KEY_SIZE_MAX,
     LARGE_RECORD_SIZE_MAX, LOG_TRANSACTION_COUNT_MAX, RECORD_SIZE_MAX,
@@ -92,7 +92,6 @@ impl AppendError {
         Some(match reason {
             Reason::StaleToken => Self::StaleToken { current: detail },
             Reason::EndMismatch => Self::EndMismatch { end_offset: detail },
-            Reason::NotUpgraded => Self::NotUpgraded,
             Reason::SequenceConflict => Self::SequenceConflict,
             Reason::UnknownProducer => Self::UnknownProducer,
             Reason::Denied => Self::Denied,
@@ -153,7 +152,6 @@ impl AppendError {
 
 /// Checks that the messages fit in one append. Returns the size of its payload, and whether it is large:
 /// only a log with a raised limit accepts it.
-#[doc(hidden)]
 pub fn check_batch(messages: &[Message]) -> Result<(usize, bool), AppendError> {
     let (mut size, mut is_large) = (0, false);
     for message in messages {

@@ -10,7 +10,7 @@ use super::rpc::{Purpose, Rpc};
 use super::sealed::{AppendResult, Reply, Sealed, Submission};
 use super::{AppendError, Effects, Outcome};
 use crate::frame::code::NotCommittedReason as Reason;
-use crate::frame::v2::append::Conditions;
+use crate::frame::extension::append::Conditions;
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId, Term};
 use crate::limits::PRODUCER_WINDOW;
 
@@ -84,9 +84,6 @@ impl Direct {
     ) {
         if now < self.resend_at || self.is_idle() {
             return;
-        }
-        if !rpc.is_v2(leader) {
-            return self.fail_while(|_| true, AppendError::NotUpgraded, effects);
         }
         for at in 0..self.list.len().min(WINDOW) {
             if at > 0 && self.list[at - 1].is_uploading() {
@@ -164,7 +161,7 @@ impl Direct {
                     Reason::Fenced => AppendError::StaleEpoch { newest: detail as u32 },
                     Reason::WindowPassed => AppendError::SequenceTooOld,
                     Reason::UnknownLog | Reason::RecordTooLarge | Reason::Malformed => {
-                        AppendError::NotCommitted(sealed.explain(reason))
+                        AppendError::NotCommitted(reason)
                     }
                 }
             }

@@ -5,11 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::AppendError;
-use super::fetched::{Fetched, FetchedBlocks};
+use super::fetched::FetchedBlocks;
 use super::outcome::Outcome;
 use super::requests::AskError;
 use super::survey::NodeReport;
-use crate::InlineVec;
 use crate::id::{ConnectionId, Offset};
 
 /// An action for the caller to perform, or a result to deliver.
@@ -40,21 +39,23 @@ pub enum Effect {
     Welcomed,
     /// An append has finished.
     Appended {
-        /// The token from `Input::Append`.
+        /// The token from `Client::submit`.
         token: u64,
         /// The outcome of the first record. The others have consecutive offsets.
         outcome: Outcome,
+        /// The details of a failure, if there are any.
+        error: Option<Box<AppendError>>,
     },
     /// A fetch has finished.
     Fetched {
-        /// The token from `Input::Fetch`.
+        /// The token from `Client::fetch`.
         token: u64,
         /// The blocks, or the error.
-        result: Result<Fetched, AskError>,
+        result: Result<FetchedBlocks, AskError>,
     },
     /// A trim has finished.
     Trimmed {
-        /// As in `Input::Trim`.
+        /// The token from `Client::trim`.
         token: u64,
         /// The offset of the oldest retained record, or the error.
         result: Result<Offset, AskError>,
@@ -78,9 +79,7 @@ pub enum Effect {
 /// A FIFO queue of effects.
 #[derive(Debug, Default)]
 pub struct Effects {
-    list: VecDeque<(Effect, Option<Box<AppendError>>)>,
-    /// The blocks of the queued `Effect::Fetched` that came through memory, by token.
-    shared: VecDeque<(u64, InlineVec<Bytes>)>,
+    list: VecDeque<Effect>,
     /// Empty lists for the payloads of `Effect::Send`.
     pub(super) spare_payloads: Vec<Vec<Bytes>>,
 }
@@ -93,38 +92,17 @@ impl Effects {
     }
 
     /// Removes and returns the oldest effect.
-    pub fn take_next(&mut self) -> Option<Effect> {
-        Some(self.list.pop_front()?.0)
-    }
-
-    /// Also returns the details of an append's failure, if there are any.
-    #[doc(hidden)]
     #[inline]
-    pub fn take_with_error(&mut self) -> Option<(Effect, Option<Box<AppendError>>)> {
+    pub fn take_next(&mut self) -> Option<Effect> {
         self.list.pop_front()
     }
 
-    /// Completes the result of an `Effect::Fetched`. After `Client::step_local`, call it for each one.
-    #[doc(hidden)]
-    pub fn take_blocks(&mut self, token: u64, fetched: Fetched) -> FetchedBlocks {
-        let mut blocks = FetchedBlocks::from(fetched);
-        if let Some((_, slices)) = self.shared.pop_front_if(|it| it.0 == token) {
-            (blocks.slices, blocks.is_verified) = (slices, true);
-        }
-        blocks
-    }
-
     /// Takes back the emptied payload of an `Effect::Send`, for a later one.
-    #[doc(hidden)]
     #[inline]
     pub fn recycle(&mut self, payload: Vec<Bytes>) {
         if payload.is_empty() && payload.capacity() > 0 {
             self.spare_payloads.push(payload);
         }
-    }
-
-    pub(super) fn share(&mut self, token: u64, slices: &[Bytes]) {
-        self.shared.push_back((token, slices.into()));
     }
 
     /// Whether the queue is empty.
@@ -139,10 +117,12 @@ impl Effects {
     }
 
     pub(super) fn push(&mut self, effect: Effect) {
-        self.list.push_back((effect, None));
+        self.list.push_back(effect);
     }
+}
 
-    pub(super) fn push_with_error(&mut self, effect: Effect, error: Option<AppendError>) {
-        self.list.push_back((effect, error.map(Box::new)));
+impl Effect {
+    pub(super) fn appended(token: u64, outcome: Outcome, error: Option<AppendError>) -> Self {
+        Self::Appended { token, outcome, error: error.map(Box::new) }
     }
 }

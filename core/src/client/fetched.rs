@@ -25,38 +25,8 @@ const DECODED_SIZE_MAX: usize = 16 << 20;
 /// What an older client reports at any stub.
 const BODY_MISSING: BadBlocks = BadBlocks::Unsound(BlockError::RecordSize);
 
-/// The result of a fetch.
-#[derive(Clone, Debug)]
-pub struct Fetched {
-    /// Raw blocks, not yet validated. The first may start below the requested offset. Empty if the wait at
-    /// the log's end expired.
-    pub blocks: Bytes,
-    /// Offset after the last committed record.
-    pub end_offset: Offset,
-    /// Offset of the oldest record kept.
-    pub first_offset: Offset,
-}
-
-impl Fetched {
-    /// Returns the consecutive records starting at `from`. There may be none. Of compressed records, it
-    /// returns about the first 16 MiB.
-    ///
-    /// # Errors
-    ///
-    /// If a block is corrupt, belongs to another log, or does not continue at the expected offset.
-    pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
-        FetchedBlocks::from(self.clone()).records(group, from)
-    }
-
-    /// The blocks with records and their fragments, if they are valid and continue the log at `from`.
-    #[doc(hidden)]
-    pub fn checked(&self, group: GroupId, from: Offset) -> Result<Vec<Block<'_>>, BadBlocks> {
-        let blocks = check(std::slice::from_ref(&self.blocks), false, group, from)?;
-        Ok(blocks.into_iter().map(|(block, _)| block).collect())
-    }
-}
-
-/// Like [`Fetched`], with the blocks in the slices in which they arrived.
+/// The result of a fetch: blocks that are not validated yet. The first may start below the requested offset. There are none
+/// if the wait at the log's end has expired.
 #[derive(Clone, Debug)]
 pub struct FetchedBlocks {
     /// Each holds whole blocks.
@@ -73,20 +43,27 @@ pub struct FetchedBlocks {
     pub first_offset: Offset,
 }
 
-impl From<Fetched> for FetchedBlocks {
-    fn from(fetched: Fetched) -> Self {
+impl FetchedBlocks {
+    /// Consecutive blocks in one buffer, of a log with these offsets.
+    #[must_use]
+    pub fn new(blocks: Bytes, first_offset: Offset, end_offset: Offset) -> Self {
+        let slices = InlineVec::from_iter([blocks]);
         Self {
-            slices: InlineVec::from_iter([fetched.blocks]),
+            slices,
             is_verified: false,
             body: None,
             round_trip: Nanos(0),
-            end_offset: fetched.end_offset,
-            first_offset: fetched.first_offset,
+            end_offset,
+            first_offset,
         }
     }
-}
 
-impl FetchedBlocks {
+    /// Each holds whole blocks.
+    #[must_use]
+    pub fn slices(&self) -> &[Bytes] {
+        &self.slices
+    }
+
     /// The size of the blocks in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -126,7 +103,12 @@ impl FetchedBlocks {
         first_block(self.slices.first().map_or(&[], |it| it), self.is_verified)
     }
 
-    /// See [`Fetched::records`].
+    /// Returns the consecutive records starting at `from`. There may be none. Of compressed records, it
+    /// returns about the first 16 MiB.
+    ///
+    /// # Errors
+    ///
+    /// If a block is corrupt, belongs to another log, or does not continue at the expected offset.
     pub fn records(&self, group: GroupId, from: Offset) -> Result<Vec<Record>, BadBlocks> {
         let blocks = check(&self.slices, self.is_verified, group, from)?;
         if blocks.iter().any(|(block, _)| block.needs_expansion() || block.stub().is_some()) {
@@ -331,7 +313,6 @@ fn check(
 }
 
 /// Consecutive records that were read.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum Part {
     /// Native records; at least one.
@@ -512,11 +493,7 @@ mod tests {
     }
 
     fn read(blocks: &[Vec<u8>], from: u64) -> Result<Vec<u64>, BadBlocks> {
-        let fetched = Fetched {
-            blocks: blocks.concat().into(),
-            end_offset: Offset(100),
-            first_offset: Offset(0),
-        };
+        let fetched = FetchedBlocks::new(blocks.concat().into(), Offset(0), Offset(100));
         let records = fetched.records(GROUP, Offset(from))?;
         Ok(records.iter().map(|record| record.offset.0).collect())
     }

@@ -1,12 +1,10 @@
 //! The configuration and the input events of the client state machine.
 
 use super::produce::Identity;
-use super::records::Records;
-use super::requests::FetchRequest;
 use super::session::LinkFault;
 use crate::frame::Frame;
 use crate::frame::status_request::Wish;
-use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
+use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 
 /// A client's configuration.
 #[derive(Clone, Debug)]
@@ -46,35 +44,6 @@ pub enum Input<'a> {
         connection: ConnectionId,
         /// The cause.
         fault: LinkFault,
-    },
-    /// Appends records to a log, all in one append. The result is `Effect::Appended`.
-    Append {
-        /// The log's group.
-        group: GroupId,
-        /// A unique token that identifies the result.
-        token: u64,
-        /// When the first record was submitted. The append timeout starts here.
-        since: Nanos,
-        /// The records.
-        records: Records,
-    },
-    /// Reads blocks. The result is `Effect::Fetched`.
-    Fetch {
-        /// The log's group.
-        group: GroupId,
-        /// A unique token that identifies the result.
-        token: u64,
-        /// What to read.
-        request: FetchRequest,
-    },
-    /// Deletes a prefix of a log. The result is `Effect::Trimmed`.
-    Trim {
-        /// The log's group.
-        group: GroupId,
-        /// A unique token that identifies the result.
-        token: u64,
-        /// Offset of the first record that is to be kept.
-        before: Offset,
     },
     /// Transfers a log's leadership. The result is `Effect::Transferred`.
     Transfer {

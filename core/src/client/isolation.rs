@@ -7,7 +7,7 @@ use bytes::Buf;
 
 use super::fetched::headers;
 use super::{BadBlocks, FetchedBlocks};
-use crate::frame::v2::fetch::Isolation;
+use crate::frame::extension::fetch::Isolation;
 use crate::id::{GroupId, Offset};
 use crate::log::block::Block;
 use crate::log::block::batch::TRANSACTIONAL;

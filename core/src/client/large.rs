@@ -33,7 +33,6 @@ impl Fragment {
     }
 }
 
-#[doc(hidden)]
 impl Records {
     /// A large append of native records. Simulations use small fragments.
     #[must_use]
@@ -93,7 +92,6 @@ fn cut(body: &[Bytes], size: usize) -> Vec<Fragment> {
 }
 
 /// The fragments that a fetched stub needs. Fetch each with `Isolation::Fragment`, and check them in order.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Fragments {
     /// The indexes of their blocks.

@@ -1,7 +1,7 @@
 //! The client's protocol state machine. It performs no I/O and reads no clock.
 //!
 //! The caller starts requests with methods such as `submit` and `fetch`, reports connections, frames and
-//! time through `step` and `step_v2`, and performs the effects. The client finds each log's leader,
+//! time through `step` and `step_extension`, and performs the effects. The client finds each log's leader,
 //! batches appends and assigns their sequences, retries them under the same sequence, and gives every append
 //! exactly one outcome. `produce` explains why no record is duplicated, skipped or reordered.
 //!
@@ -33,7 +33,6 @@ mod produce;
 mod read_ahead;
 mod receipt;
 mod records;
-#[doc(hidden)]
 pub mod relay;
 mod replies;
 mod requests;
@@ -52,28 +51,21 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 
+pub use crate::frame::extension::fetch::Isolation;
 pub use crate::frame::status_request::Wish;
-#[doc(hidden)]
-pub use crate::frame::v2::fetch::Isolation;
 pub use crate::log::block::message::Message;
-#[doc(hidden)]
 pub use aborts::{AbortCache, AbortSearch};
 pub use append_error::{AppendError, check_batch};
-#[doc(hidden)]
 pub use direct::{Options, Sequencing};
 pub use effects::{Effect, Effects};
 pub use fetched::StoredMessage;
-pub use fetched::{BadBlocks, Fetched, Record};
-#[doc(hidden)]
+pub use fetched::{BadBlocks, Record};
 pub use fetched::{BlockMark, FetchedBlocks, Part};
 pub use input::{Config, Input};
-#[doc(hidden)]
 pub use isolation::{Hidden, Outline};
-#[doc(hidden)]
 pub use large::Fragments;
 pub use outcome::Outcome;
 pub use produce::{AGE_SPREAD_MAX, Identity, SEALED_SIZE_SOFT_MAX};
-#[doc(hidden)]
 pub use read_ahead::{Extent, ReadAhead};
 pub use receipt::{InvalidReceipt, Receipt, Resolution};
 pub use records::{RecordTooLarge, Records, RecordsBuilder};
@@ -84,7 +76,7 @@ pub use survey::NodeReport;
 use crate::IdMap;
 use crate::frame::Frame;
 use crate::frame::assembler::TagPolicy;
-use crate::frame::v2::{self, Settings};
+use crate::frame::extension::{self, Settings};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use log::{Context, Log};
 use relay::PauseWatch;
@@ -169,96 +161,78 @@ impl Client {
     }
 
     /// Sends the fetches that any replica may serve to this node, while it is connected.
-    #[doc(hidden)]
     pub fn prefer_node(&mut self, node: NodeId) {
         self.session.preferred = Some(node);
     }
 
     /// Accepts only a cluster of this name. Call it before the first step.
-    #[doc(hidden)]
     pub fn require_cluster(&mut self, name: String) {
         self.session.require_name(name);
     }
 
     /// Takes the cluster's identity only from the node at the first address. Call it before the first step.
-    #[doc(hidden)]
     pub fn trust_first_address(&mut self) {
         self.session.identity.is_from_first = true;
     }
 
     /// The random identity of the cluster; 0 if none is known.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_identity(&self) -> u64 {
         self.session.identity.value
     }
 
     /// Whether a node was rejected because its cluster has another name than the required one.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_met_other_name(&self) -> bool {
         self.session.has_met_other_name()
     }
 
     /// The clusters that the addresses lead to, if there are several and none has a majority.
-    #[doc(hidden)]
     #[must_use]
     pub fn conflict(&self) -> Option<&str> {
         self.session.conflict()
     }
 
-    /// Offers wire versions 2 to 7, and so connects to each log's own shard. The caller must pass
-    /// version 2 messages to [`step_v2`](Self::step_v2).
-    #[doc(hidden)]
-    pub fn enable_v2(&mut self) {
-        self.session.enable_v2();
-    }
-
     /// Handles a version 2 message.
-    #[doc(hidden)]
-    pub fn step_v2(&mut self, connection: ConnectionId, message: v2::Message) {
+    pub fn step_extension(&mut self, connection: ConnectionId, message: extension::Message) {
         let Some(message) = self.session.hold_message(connection, message) else {
             return;
         };
         match message {
-            v2::Message::Settings(settings) => {
-                self.rpc.on_v2(connection);
+            extension::Message::Settings(settings) => {
                 self.session.on_settings(connection, settings);
             }
-            v2::Message::Changed(changed) => {
+            extension::Message::Changed(changed) => {
                 self.session.want_revision(changed.revision, Some(connection))
             }
-            v2::Message::ClusterState(state) => {
-                self.rpc.on_v5(connection);
+            extension::Message::ClusterState(state) => {
                 self.session.on_identity(connection, state.identity)
             }
-            v2::Message::Addresses(addresses) => self.session.on_addresses(connection, addresses),
+            extension::Message::Addresses(addresses) => {
+                self.session.on_addresses(connection, addresses)
+            }
             _ => {}
         }
     }
 
-    /// The catalog revision of [`cluster`](Self::cluster); 0 without a catalog.
-    #[doc(hidden)]
+    /// The catalog revision of [`cluster`](Self::cluster).
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.session.revision()
     }
 
     /// Asks nodes for their metadata until one has reached this revision.
-    #[doc(hidden)]
     pub fn want_revision(&mut self, revision: u64) {
         self.session.want_revision(revision, None);
     }
 
     /// All known addresses; connected ones first.
-    #[doc(hidden)]
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.session.addresses()
     }
 
     /// The latest settings of each node that has sent any.
-    #[doc(hidden)]
     #[must_use]
     pub fn settings(&self) -> &BTreeMap<NodeId, Settings> {
         self.session.settings()
@@ -302,7 +276,6 @@ impl Client {
     }
 
     /// Like [`has_room`](Self::has_room). If not, [`next_with_room`](Self::next_with_room) names the log later.
-    #[doc(hidden)]
     pub fn poll_room(&mut self, group: GroupId) -> bool {
         if self.has_room(group) {
             return true;
@@ -316,7 +289,6 @@ impl Client {
     }
 
     /// A log that had no room, and may have some now.
-    #[doc(hidden)]
     #[inline]
     pub fn next_with_room(&mut self) -> Option<GroupId> {
         if self.is_busy() || !self.changed.is_empty() {
@@ -383,7 +355,6 @@ impl Client {
 
     /// A connection has finished a step of its opening at this time, or has carried a part of a frame. The waits for it
     /// start again, so that no link is too far or too slow.
-    #[doc(hidden)]
     pub fn on_progress(&mut self, at: Nanos, connection: ConnectionId) {
         self.rpc.on_progress(at, connection);
         if let Some(endpoint) = self.session.on_progress(at, connection) {
@@ -392,8 +363,7 @@ impl Client {
     }
 
     /// Like [`Input::Received`], for a frame that a shard has passed through memory, with the slices of its
-    /// payload. [`Effects::take_blocks`] returns fetched blocks without a copy.
-    #[doc(hidden)]
+    /// payload. Fetched blocks are then not copied.
     pub fn step_local(
         &mut self,
         now: Nanos,
@@ -429,15 +399,6 @@ impl Client {
                 self.on_received(now, connection, &frame, None, effects);
             }
             Input::Closed { connection, fault } => self.forget(now, connection, &fault, effects),
-            Input::Append { group, token, since, records } => {
-                self.submit(now, group, (token, since, since), records, Options::default(), effects)
-            }
-            Input::Fetch { group, token, request } => {
-                self.fetch(now, group, token, request, (Isolation::None, 0), effects)
-            }
-            Input::Trim { group, token, before } => {
-                self.trim(now, group, token, before, 0, effects)
-            }
             Input::Transfer { group, token, to } => {
                 self.on_request_submitted(now, group, token, RequestKind::Transfer { to }, effects);
             }

@@ -10,15 +10,14 @@ mod replies;
 
 use std::collections::VecDeque;
 
+use super::Sequencing;
 use super::claim::Claim;
 use super::effects::Effects;
 use super::records::Waiting;
 use super::rpc::{Purpose, Rpc};
 use super::sealed::{AppendId, Parts, Sealed};
-use super::{AppendError, Sequencing};
 use crate::bugs::{self, Bug};
 use crate::frame::code::NotCommittedReason as Reason;
-use crate::frame::v2::append::Conditions;
 use crate::id::{ConnectionId, Epoch, GroupId, Nanos, ProducerId, Term};
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, PRODUCER_WINDOW};
 
@@ -207,16 +206,7 @@ impl Producer {
             let sealed = &mut self.window[position];
             assert!(!sealed.resolved && sealed.current.is_none());
             let id = AppendId { epoch: self.epoch, sequence: sealed.sequence };
-            if sealed.conditions == Conditions::NONE || rpc.is_v2(leader) {
-                sealed.send(now, leader, Purpose::Append(self.group, id), rpc, effects);
-            } else {
-                let error = match sealed.conditions.is_large {
-                    true => AppendError::NotCommitted(Reason::RecordTooLarge),
-                    false => AppendError::NotUpgraded,
-                };
-                self.refuse_with(position, error, effects);
-                self.settle(effects);
-            }
+            sealed.send(now, leader, Purpose::Append(self.group, id), rpc, effects);
         }
     }
 

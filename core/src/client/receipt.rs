@@ -8,8 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{BadBlocks, FetchedBlocks, Options, Sequencing};
+use crate::frame::extension::append::{Conditions, Operation};
 use crate::frame::sum::crc32c;
-use crate::frame::v2::append::{Conditions, Operation};
 use crate::id::{GroupId, Offset};
 
 /// Identifies records whose outcome is unknown. It converts to and from text, so another process can

@@ -13,8 +13,8 @@ use super::Message;
 use super::large::Fragment;
 use super::relay::Relay;
 use crate::InlineVec;
+use crate::frame::extension::append::Conditions;
 use crate::frame::sum::Sum;
-use crate::frame::v2::append::Conditions;
 use crate::id::Nanos;
 use crate::limits::{APPEND_PAYLOAD_SIZE_MAX, APPEND_RECORD_COUNT_MAX, RECORD_SIZE_MAX};
 use crate::log::block::RECORD_PREFIX_SIZE;
@@ -55,7 +55,6 @@ pub struct Records {
 
 impl Records {
     /// For an operation without records.
-    #[doc(hidden)]
     pub const NONE: Self =
         Self { chunks: Vec::new(), only_chunk: None, size: 0, record_count: 0, fragments: None };
 
@@ -166,7 +165,6 @@ impl RecordsBuilder {
     }
 
     /// Frames a record that has passed `check_batch`, and for which there is room.
-    #[doc(hidden)]
     pub fn push_message(&mut self, message: impl Borrow<Message>) {
         let message = message.borrow();
         let size = message.size();
@@ -187,7 +185,6 @@ impl RecordsBuilder {
     }
 
     /// Adds the payload of a Kafka batch, which must be alone in its append.
-    #[doc(hidden)]
     pub fn push_batch(&mut self, payload: Bytes, record_count: u32) {
         assert_eq!(self.record_count, 0, "a batch fills its append");
         (self.size, self.record_count) = (payload.len(), record_count);
@@ -205,7 +202,6 @@ impl RecordsBuilder {
     }
 
     /// Like [`finish`](Self::finish), but leaves an empty builder.
-    #[doc(hidden)]
     pub fn take(&mut self) -> Records {
         assert!(self.record_count > 0, "an append needs a record");
         let last = (!self.open.is_empty()).then(|| self.open.split().freeze());
@@ -227,7 +223,6 @@ impl RecordsBuilder {
     }
 
     /// Keeps the buffer of the taken records, unless they still use it. Returns the bytes kept.
-    #[doc(hidden)]
     pub fn reclaim(&mut self) -> usize {
         if !self.open.try_reclaim(self.open.capacity() + 1) {
             self.open = BytesMut::new();

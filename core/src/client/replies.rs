@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::AskError;
 use super::produce::Advice;
 use super::requests::{FetchPayload, Requests};
 use super::retry::RoleReport;
@@ -9,13 +10,13 @@ use super::rpc::Purpose;
 use super::sealed::Reply;
 use super::session::read_refused;
 use super::subscriptions::is_subscription;
-use super::{AppendError, Client, Effect, Effects, LinkFault};
+use super::{Client, Effect, Effects, LinkFault};
 use crate::frame::client::{ArchivedAppendReply, ArchivedFetchReply, Status};
 use crate::frame::code::FetchOutcome;
 use crate::frame::greeting::{Refused, Welcome};
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, Message as Wire};
-use crate::frame::{Frame, v2};
+use crate::frame::{Frame, extension};
 use crate::id::{ConnectionId, Nanos, NodeId, RequestId, Term};
 use crate::topology::era_of;
 
@@ -59,14 +60,14 @@ impl Client {
                 self.on_subscription_reply(connection, reply, payload, effects);
                 Some(())
             }
-            Wire::FetchReply(reply) if reply.outcome == v2::DENIED => {
+            Wire::FetchReply(reply) if reply.outcome == extension::DENIED => {
                 let request = reply.request.to_native();
                 self.on_denied(now, connection, request, Some(reply), effects)
             }
-            Wire::TrimReply(reply) if reply.outcome == v2::DENIED => {
+            Wire::TrimReply(reply) if reply.outcome == extension::DENIED => {
                 self.on_denied(now, connection, reply.request.to_native(), None, effects)
             }
-            Wire::TransferReply(reply) if reply.outcome == v2::DENIED => {
+            Wire::TransferReply(reply) if reply.outcome == extension::DENIED => {
                 self.on_denied(now, connection, reply.request.to_native(), None, effects)
             }
             Wire::FetchReply(reply) => {
@@ -105,7 +106,7 @@ impl Client {
             match self.on_welcome(now, connection, offer.welcome, effects) {
                 Ok(()) => {
                     let later_messages = offer.later_messages.into_iter().flatten();
-                    later_messages.for_each(|message| self.step_v2(connection, message));
+                    later_messages.for_each(|message| self.step_extension(connection, message));
                 }
                 Err(fault) => self.close(now, connection, fault, effects),
             }
@@ -244,7 +245,7 @@ impl Client {
     ) -> Option<()> {
         let group = match self.rpc.take_request(now, connection, RequestId(request)) {
             Some(Purpose::Request(group, token)) => {
-                self.logs.get_mut(&group)?.requests.refuse(token, AppendError::Denied, effects);
+                self.logs.get_mut(&group)?.requests.refuse(token, AskError::Denied, effects);
                 group
             }
             Some(Purpose::Probe(group)) => {

@@ -11,16 +11,16 @@ mod replies;
 use std::fmt;
 
 pub(super) use self::replies::FetchPayload;
+use super::earlier;
 use super::effects::{Effect, Effects};
 use super::log::BUSY_SPAN;
 use super::pending::{Key, List, Pending};
 use super::rpc::{Purpose, Rpc};
-use super::{AppendError, earlier};
 use crate::frame::client::{Fetch, Transfer, TrimRequest};
-use crate::frame::code::{NotCommittedReason, ReadMode};
-use crate::frame::v2::LEASE_READ_MODE;
-use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::{Isolation, STRICT};
+use crate::frame::code::ReadMode;
+use crate::frame::extension::LEASE_READ_MODE;
+use crate::frame::extension::append::MODE_ATTRIBUTES;
+use crate::frame::extension::fetch::{Isolation, STRICT};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, Offset};
 
 /// A long poll is split into waits of this length, so that a live node replies at least this often.
@@ -79,6 +79,12 @@ pub enum AskError {
     Unreachable,
     /// The leader was reached but did not reply within the request timeout.
     TimedOut,
+    /// The same, while the node was overloaded or could not use the archive.
+    Unavailable,
+    /// The user lacks the right.
+    Denied,
+    /// The log has a higher fencing token than the trim.
+    StaleToken,
     /// The client was closed.
     Stopped,
 }
@@ -94,6 +100,9 @@ impl fmt::Display for AskError {
                 write!(f, "the offset was trimmed: the log starts at offset {first_offset}")
             }
             Self::Damaged => f.write_str("the records are corrupt on every node that was tried"),
+            Self::Unavailable => f.write_str("the records are unavailable for now"),
+            Self::Denied => f.write_str("not authorised"),
+            Self::StaleToken => f.write_str("the log has a higher fencing token"),
             Self::NotVoter => f.write_str("the node is not a voter of this log"),
             Self::Busy => f.write_str("another leadership transfer is in progress for this log"),
             Self::NotTakenOver => f.write_str("the target node did not become leader in time"),
@@ -195,17 +204,10 @@ impl Request {
         [expiring, state, lost, redirected].into_iter().flatten()
     }
 
-    /// [`AskError`] cannot grow, so the cause of a timeout accompanies the effect.
     fn fail(&self, error: AskError, effects: &mut Effects) {
-        let cause = AppendError::NotCommitted(NotCommittedReason::Overloaded);
-        let cause = (self.is_unavailable && error == AskError::TimedOut).then_some(cause);
-        effects.push_with_error(self.kind.failed(self.token(), error), cause);
-    }
-
-    /// Ends it for a cause that [`AskError`] lacks.
-    fn refuse(&self, cause: AppendError, effects: &mut Effects) {
-        let effect = self.kind.failed(self.token(), AskError::UnknownLog);
-        effects.push_with_error(effect, Some(cause));
+        let is_unavailable = self.is_unavailable && error == AskError::TimedOut;
+        let error = if is_unavailable { AskError::Unavailable } else { error };
+        effects.push(self.kind.failed(self.token(), error));
     }
 
     /// Gives a fetch more time while its reply may be queued behind those that arrive. A node answers every
@@ -397,7 +399,7 @@ impl Requests {
                         mode: match mode {
                             ReadMode::Linearizable if uses_leases => LEASE_READ_MODE,
                             _ => mode.code(),
-                        } | if rpc.is_v2(connection) { MODE_ATTRIBUTES } else { 0 },
+                        } | MODE_ATTRIBUTES,
                     };
                     rpc.send_fetch(connection, &body, (isolation, reader), effects);
                     let first = pending.unanswered.filter(|it| it.connection == connection);
@@ -457,16 +459,16 @@ impl Requests {
         }
     }
 
-    /// Ends one request for a cause that [`AskError`] lacks.
-    pub(super) fn refuse(&mut self, token: u64, cause: AppendError, effects: &mut Effects) {
+    /// Ends one request.
+    pub(super) fn refuse(&mut self, token: u64, cause: AskError, effects: &mut Effects) {
         if let Some(pending) = self.pending.take_token(token, |_| true) {
-            pending.refuse(cause, effects);
+            pending.fail(cause, effects);
         }
     }
 
     /// Ends all requests as not authorised.
     pub(super) fn deny_all(&mut self, effects: &mut Effects) {
-        self.pending.take_all().for_each(|it| it.refuse(AppendError::Denied, effects));
+        self.pending.take_all().for_each(|it| it.fail(AskError::Denied, effects));
     }
 
     pub(super) fn fail_all(&mut self, error: AskError, effects: &mut Effects) {

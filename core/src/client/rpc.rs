@@ -11,11 +11,11 @@ use super::sealed::AppendId;
 use super::session::SILENCE_MAX;
 use crate::IdMap;
 use crate::frame::client::{Fetch, TrimRequest};
+use crate::frame::extension::append::{Conditions, Waited};
+use crate::frame::extension::fetch::Isolation;
+use crate::frame::extension::trim;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
-use crate::frame::v2::append::{Conditions, Waited};
-use crate::frame::v2::fetch::Isolation;
-use crate::frame::v2::trim;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::{ConnectionId, GroupId, Nanos, RequestId};
 
@@ -54,10 +54,6 @@ pub(super) struct Rpc {
     writer: FrameWriter,
     scratch: BytesMut,
     next_request: u64,
-    /// The connections to nodes that speak wire version 2.
-    v2: Vec<ConnectionId>,
-    /// Those to nodes that speak wire version 5.
-    v5: Vec<ConnectionId>,
     /// Each with the time at which it was sent.
     outstanding: IdMap<RequestId, (ConnectionId, Purpose, Nanos)>,
     /// How many of them are `Purpose::Append`.
@@ -103,8 +99,6 @@ impl Rpc {
             writer: FrameWriter::new(ClusterTag::UNKNOWN),
             scratch: BytesMut::new(),
             next_request: 1,
-            v2: Vec::new(),
-            v5: Vec::new(),
             outstanding: IdMap::default(),
             append_count: 0,
             awaiting: Vec::new(),
@@ -115,22 +109,6 @@ impl Rpc {
     /// From now on all frames carry this cluster's tag.
     pub(super) fn on_cluster(&mut self, tag: ClusterTag) {
         self.writer = FrameWriter::new(tag);
-    }
-
-    pub(super) fn on_v2(&mut self, connection: ConnectionId) {
-        if !self.v2.contains(&connection) {
-            self.v2.push(connection);
-        }
-    }
-
-    pub(super) fn on_v5(&mut self, connection: ConnectionId) {
-        if !self.v5.contains(&connection) {
-            self.v5.push(connection);
-        }
-    }
-
-    pub(super) fn is_v2(&self, connection: ConnectionId) -> bool {
-        self.v2.contains(&connection)
     }
 
     /// Registers a request that is about to be sent, and returns its id.
@@ -215,7 +193,7 @@ impl Rpc {
         effects: &mut Effects,
     ) {
         self.write(body, claim);
-        if waited.oldest_us >= WAIT_US_MIN && self.v5.contains(&connection) {
+        if waited.oldest_us >= WAIT_US_MIN {
             conditions.extend_with(waited, &mut self.scratch);
         } else if *conditions != Conditions::NONE {
             conditions.extend(&mut self.scratch);
@@ -313,8 +291,6 @@ impl Rpc {
 
     /// Drops the outstanding requests of a closed connection.
     pub(super) fn on_closed(&mut self, connection: ConnectionId) {
-        self.v2.retain(|it| *it != connection);
-        self.v5.retain(|it| *it != connection);
         self.round_trips.remove(&connection);
         if let Some(at) = self.position(connection) {
             self.awaiting.swap_remove(at);

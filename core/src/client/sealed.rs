@@ -10,8 +10,8 @@ use super::{AppendError, Receipt, Sequencing};
 use crate::frame::client::Append;
 use crate::frame::client::ArchivedAppendReply;
 use crate::frame::code::{self, Durability, NotCommittedReason};
+use crate::frame::extension::append::{Conditions, Operation, Reason, Waited};
 use crate::frame::sum::Sum;
-use crate::frame::v2::append::{Conditions, Operation, Reason, Waited};
 use crate::frame::writer::PayloadClaim;
 use crate::frame::writer::padding;
 use crate::id::GroupId;
@@ -33,7 +33,7 @@ pub(super) struct Attempt {
 }
 
 /// The submissions in an append. Most have one.
-pub(super) type Parts = smallvec::SmallVec<[Waiting; 1]>;
+pub(super) type Parts = smallvec::SmallVec<Waiting, 1>;
 
 /// Submitted records without an outcome.
 pub(super) struct Submission<'a> {
@@ -109,16 +109,6 @@ impl Sealed {
     pub(super) fn is_uploading(&self) -> bool {
         let count = self.parts.first().map_or(0, |it| it.records.fragments().len());
         count > 0 && (self.step <= count as u64 || self.current.is_none())
-    }
-
-    /// A node of release 0.1.2 does not know the flag of a large append.
-    pub(super) fn explain(&self, reason: NotCommittedReason) -> NotCommittedReason {
-        match reason {
-            NotCommittedReason::Malformed if self.conditions.is_large => {
-                NotCommittedReason::RecordTooLarge
-            }
-            reason => reason,
-        }
     }
 
     /// Starts an attempt.
@@ -214,7 +204,7 @@ impl Sealed {
             let unknown =
                 || AppendError::Unknown((count > 0).then(|| self.receipt.part(before, count)));
             let error = error.or_else(|| (outcome == Outcome::Unknown).then(unknown));
-            effects.push_with_error(Effect::Appended { token: part.token, outcome }, error);
+            effects.push(Effect::appended(part.token, outcome, error));
             before += count;
         }
         // Frees the payload: a resolved append may stay in the window for a while.

@@ -20,10 +20,11 @@ use super::retry::{Jitter, backoff};
 use super::rpc::Rpc;
 use crate::frame::assembler::TagPolicy;
 
+use crate::frame::extension::Addresses;
+use crate::frame::extension::Settings;
 use crate::frame::greeting::{Hello, Welcome};
-use crate::frame::header::{ClusterTag, VERSION};
-use crate::frame::v2::Addresses;
-use crate::frame::v2::{self, Settings};
+use crate::frame::header::ClusterTag;
+use crate::frame::version;
 use crate::frame::{Kind, Lane};
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId};
 use crate::placement::Placement;
@@ -135,9 +136,8 @@ impl Endpoint {
 pub(super) struct Session {
     endpoints: Vec<Endpoint>,
     cluster: Option<Cluster>,
-    version_max: u8,
     placement: Placement,
-    /// The latest settings of each node that speaks wire version 2.
+    /// The latest settings of each node.
     settings: BTreeMap<NodeId, Settings>,
     freshness: metadata::Freshness,
     choice: choice::Choice,
@@ -164,7 +164,6 @@ impl Session {
         Self {
             endpoints,
             cluster: None,
-            version_max: VERSION,
             placement: Placement::SINGLE,
             settings: BTreeMap::new(),
             freshness: metadata::Freshness::default(),
@@ -178,10 +177,6 @@ impl Session {
 
     pub(super) fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
-    }
-
-    pub(super) fn enable_v2(&mut self) {
-        self.version_max = v2::VERSION_7;
     }
 
     pub(super) fn settings(&self) -> &BTreeMap<NodeId, Settings> {
@@ -395,8 +390,8 @@ impl Session {
             let hello = Hello {
                 cluster: cluster.to_le_bytes(),
                 lane: Lane::Client.code(),
-                version_min: VERSION,
-                version_max: self.version_max,
+                version_min: version::CURRENT,
+                version_max: version::CURRENT,
                 shard: self.endpoints[at].shard.0,
                 ..Hello::default()
             };
@@ -472,7 +467,7 @@ impl Session {
         let invalid = LinkFault::Senseless(Kind::Welcome);
         let at = self.by_connection(connection).ok_or(LinkFault::Stopped)?;
         let settings = self.endpoints[at].settings.take();
-        // A version 2 node repeats both frames in answer to a request for metadata.
+        // A node repeats both frames in answer to a request for metadata.
         let is_repeated = settings.is_some() && self.endpoints[at].open().is_some();
         if !is_repeated && !self.endpoints[at].is_greeted() {
             return Err(LinkFault::Unexpected(Kind::Welcome));

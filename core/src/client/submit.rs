@@ -1,15 +1,15 @@
-//! Starts and cancels the requests to a log, with the options that [`Input`](super::Input) lacks.
+//! Starts and cancels the requests to a log.
 
 use super::records::Waiting;
 use super::relay::{PauseWatch, SenderEvent};
 use super::requests::RequestKind;
 use super::{Client, Effects, FetchRequest, Isolation, Options, Records};
-use crate::frame::v2::append::Operation;
+use crate::frame::extension::append::Operation;
 use crate::id::{GroupId, Nanos, Offset};
 
 impl Client {
-    /// Like [`Input::Append`](super::Input::Append), with options and the time of the last record. [`Effects::take_with_error`] has the details of a failure.
-    #[doc(hidden)]
+    /// Appends records, all in one append. `since` and `until` are the times of the first and the last; the append timeout starts at
+    /// `since`. The result is an `Effect::Appended` with this token.
     pub fn submit(
         &mut self,
         now: Nanos,
@@ -37,8 +37,7 @@ impl Client {
         self.drive(now, group, effects);
     }
 
-    /// Like [`Input::Fetch`](super::Input::Fetch), with an isolation and the number of its reader. Pass the result to [`take_stability`](super::FetchedBlocks::take_stability).
-    #[doc(hidden)]
+    /// Reads blocks, with an isolation and the number of its reader. Pass the result to [`take_stability`](super::FetchedBlocks::take_stability).
     pub fn fetch(
         &mut self,
         now: Nanos,
@@ -57,8 +56,7 @@ impl Client {
         );
     }
 
-    /// Like [`Input::Trim`](super::Input::Trim). A fencing token other than 0 needs feature level 5.
-    #[doc(hidden)]
+    /// Deletes the records below `before`. `fence` is the fencing token, or 0.
     pub fn trim(
         &mut self,
         now: Nanos,
@@ -73,7 +71,6 @@ impl Client {
     }
 
     /// Forgets a log's fetch, trim or transfer, or else a survey. It is not sent again, and gets no result.
-    #[doc(hidden)]
     pub fn cancel(&mut self, group: Option<GroupId>, token: u64) {
         match group {
             Some(group) => self.log(group).requests.cancel(token),
@@ -83,13 +80,11 @@ impl Client {
 
     /// Makes a pause of the process narrow the reach of [relayed appends](super::relay). The client then has a
     /// [deadline](Self::deadline) even while it is idle.
-    #[doc(hidden)]
     pub fn watch_pauses(&mut self, now: Nanos) {
         self.pauses = Some(PauseWatch::new(now));
     }
 
     /// When the latest pause of the process ended; 0 if there was none.
-    #[doc(hidden)]
     #[must_use]
     pub fn resumed_at(&self) -> Nanos {
         self.pauses.as_ref().map_or(Nanos(0), PauseWatch::resumed_at)
@@ -108,7 +103,6 @@ impl Client {
     ///
     /// If one whose reach narrows is in flight to another node, that connection is closed once it has been silent for
     /// `silence_max`, because the attempt could otherwise arrive much later.
-    #[doc(hidden)]
     pub fn on_sender_event(
         &mut self,
         now: Nanos,
@@ -135,7 +129,6 @@ impl Client {
     }
 
     /// The shortest time in which a log's leader has answered a fetch; zero if that is not known.
-    #[doc(hidden)]
     #[must_use]
     pub fn round_trip(&self, group: GroupId) -> Nanos {
         let leader = self.logs.get(&group).and_then(|it| it.requests.leader);
@@ -143,7 +136,6 @@ impl Client {
     }
 
     /// Makes a fetch end, and not wait, if its records have yet to come from the archive.
-    #[doc(hidden)]
     pub fn fail_fast(&mut self, group: GroupId, token: u64) {
         self.log(group).requests.fail_fast(token);
     }

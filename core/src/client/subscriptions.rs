@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use super::requests::FetchPayload;
-use super::{AskError, Client, Effect, Effects, Fetched, Isolation};
+use super::{AskError, Client, Effect, Effects, Isolation};
 use crate::frame::client::{ArchivedFetchReply, Fetch};
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::MODE_SUBSCRIPTION;
+use crate::frame::extension::append::MODE_ATTRIBUTES;
+use crate::frame::extension::fetch::MODE_SUBSCRIPTION;
 use crate::id::{ConnectionId, GroupId, Offset};
 use crate::limits::FETCH_SIZE_MAX;
 
@@ -52,7 +52,6 @@ impl Subscriptions {
     }
 }
 
-#[doc(hidden)]
 impl Client {
     /// Follows a log from `from` on. Each change of its bounds gives an [`Effect::Fetched`] with `token`, until one has
     /// an error. That comes at once unless the [preferred](Self::prefer_node) node is connected, and leads the log.
@@ -112,11 +111,8 @@ impl Client {
             // The node was reading when the end arrived, or has replaced a reply with `busy`.
             return self.send_end(connection, request, effects);
         };
-        let fetched = Fetched {
-            blocks: payload.into_blocks(token, effects),
-            end_offset: Offset(reply.end_offset.to_native()),
-            first_offset: Offset(reply.first_offset.to_native()),
-        };
+        let first_offset = Offset(reply.first_offset.to_native());
+        let fetched = payload.into_blocks(first_offset, Offset(reply.end_offset.to_native()));
         effects.push(Effect::Fetched { token, result: Ok(fetched) });
     }
 }

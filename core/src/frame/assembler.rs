@@ -11,12 +11,12 @@
 
 use rkyv::util::AlignedVec;
 
+use super::extension::batch::{self, Unpacker};
+use super::extension::{self, Received};
 use super::header::{ClusterTag, FrameHeader, HEADER_SIZE, MAGIC, judge_magic, padded};
 use super::held::{Held, LEASE_COUNT_MAX};
 use super::refusal::{Refusal, Reserved};
 use super::sum::crc32c;
-use super::v2::batch::{self, Unpacker};
-use super::v2::{self, Received};
 use super::{Frame, Gate, Kind};
 use crate::bugs::{self, Bug};
 use crate::limits::FRAME_ALIGN;
@@ -110,30 +110,22 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
     }
 
+    /// Like [`next`](Self::next), for tests of streams without extension messages.
+    #[cfg(feature = "sim")]
+    pub fn next_frame(&mut self) -> Result<Option<Frame<'_>>, Refusal> {
+        Ok(self.next()?.map(|received| match received {
+            Received::Frame(frame) => frame,
+            Received::Extension(message) => panic!("an extension message: {message:?}"),
+        }))
+    }
+
     /// Consumes the previous frame and returns the next one, or `None` if it is incomplete.
     ///
     /// # Errors
     ///
     /// If the stream is invalid. The error is returned once; later calls return `Ok(None)`.
     #[expect(clippy::should_implement_trait, reason = "an iterator cannot lend its items")]
-    pub fn next(&mut self) -> Result<Option<Frame<'_>>, Refusal> {
-        self.consume_lent();
-        match self.collect() {
-            Ok(Some(header)) => {
-                self.lent_size = Some(header.frame_size());
-                Ok(Some(self.front(header)))
-            }
-            Ok(None) => Ok(None),
-            Err(refusal) => {
-                self.abandon();
-                Err(refusal)
-            }
-        }
-    }
-
-    /// Like [`next`](Self::next), but also accepts the kinds of wire version 2.
-    #[doc(hidden)]
-    pub fn next_any(&mut self) -> Result<Option<Received<'_>>, Refusal> {
+    pub fn next(&mut self) -> Result<Option<Received<'_>>, Refusal> {
         self.consume_lent();
         // A batch was validated when it was opened. Only the padding of its payloads is left to check.
         if let Some(header) = self.batch.header()
@@ -143,17 +135,17 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         {
             self.header = Some(header);
             self.lent_size = Some(size);
-            return Ok(Some(Received::V1(self.front(header))));
+            return Ok(Some(Received::Frame(self.front(header))));
         }
         if self.held.size() == 0 && self.batch.len() == 0 {
             return Ok(None);
         }
         let collected = match self.collect() {
-            Err(Refusal::UnknownKind { found: v2::append::KIND }) => {
-                self.collect_extended(Kind::Append, v2::append::is_valid)
+            Err(Refusal::UnknownKind { found: extension::append::KIND }) => {
+                self.collect_extended(Kind::Append, extension::append::is_valid)
             }
-            Err(Refusal::UnknownKind { found: v2::trim::KIND }) => {
-                self.collect_extended(Kind::TrimRequest, v2::trim::is_valid)
+            Err(Refusal::UnknownKind { found: extension::trim::KIND }) => {
+                self.collect_extended(Kind::TrimRequest, extension::trim::is_valid)
             }
             Err(Refusal::UnknownKind { found: batch::KIND }) if self.gate != Gate::Hello => {
                 self.collect_batch()
@@ -163,13 +155,13 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         let result = match collected {
             Ok(Some(header)) => {
                 self.lent_size = Some(self.size_of(&header));
-                return Ok(Some(Received::V1(self.front(header))));
+                return Ok(Some(Received::Frame(self.front(header))));
             }
             Ok(None) => Ok(None),
-            Err(Refusal::UnknownKind { found }) => self.collect_v2(found),
+            Err(Refusal::UnknownKind { found }) => self.collect_extension(found),
             Err(refusal) => Err(refusal),
         };
-        Ok(result.inspect_err(|_| self.abandon())?.map(Received::V2))
+        Ok(result.inspect_err(|_| self.abandon())?.map(Received::Extension))
     }
 
     /// Continues with the front frame as one of this kind that has a longer body.
@@ -190,7 +182,7 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     /// Opens the batch at the front once its body is complete, and continues with its first message.
     fn collect_batch(&mut self) -> Result<Option<FrameHeader>, Refusal> {
-        let kind = v2::REPORTED_KIND;
+        let kind = extension::REPORTED_KIND;
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
         self.policy.check(&header)?;
         if header.body_size as usize > batch::BODY_SIZE_MAX || header.payload_sum != 0 {
@@ -210,14 +202,12 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     }
 
     /// Whether the other end has sent a batch, and so can read one.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_read_batch(&self) -> bool {
         self.batch.is_used
     }
 
     /// Whether a frame has begun that is not complete.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_within_frame(&self) -> bool {
         self.held_size() > 0 || self.batch.len() > usize::from(self.lent_size.is_some())
@@ -225,10 +215,10 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     /// Decodes the front frame once it is complete. Its header's checksum is already verified.
     #[cold]
-    fn collect_v2(&mut self, code: u8) -> Result<Option<v2::Message>, Refusal> {
-        let size_max = v2::Message::body_size_max(code, self.gate);
+    fn collect_extension(&mut self, code: u8) -> Result<Option<extension::Message>, Refusal> {
+        let size_max = extension::Message::body_size_max(code, self.gate);
         let size_max = size_max.ok_or(Refusal::UnknownKind { found: code })?;
-        let kind = v2::REPORTED_KIND;
+        let kind = extension::REPORTED_KIND;
         let header = FrameHeader::read_as(kind, &self.first().expect("the header was just read"));
         self.policy.check(&header)?;
         let size = header.body_size as usize;
@@ -240,19 +230,17 @@ impl<C: AsRef<[u8]>> Assembler<C> {
         }
         self.verify_body(&header)?;
         self.lent_size = Some(header.frame_size());
-        let message = v2::Message::decode(code, &self.body(&header)[..size]);
+        let message = extension::Message::decode(code, &self.body(&header)[..size]);
         message.map(Some).ok_or(Refusal::Malformed { kind })
     }
 
     /// A copy of all bytes that are not consumed, for moving the stream to another assembler.
-    #[doc(hidden)]
     #[must_use]
     pub fn unconsumed(&self) -> Vec<u8> {
         self.held.view(self.lent_size.unwrap_or(0), self.held_size()).contiguous().into_owned()
     }
 
     /// Like [`push`](Self::push), but never copies. For chunks that no other stream waits for.
-    #[doc(hidden)]
     pub fn hold(&mut self, chunk: C) {
         if !self.dead {
             self.held.hold(chunk);
@@ -260,13 +248,11 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     }
 
     /// Like [`push`](Self::push), but copies the bytes.
-    #[doc(hidden)]
     pub fn push_copy(&mut self, bytes: &[u8]) {
         self.held.push_copy(bytes);
     }
 
     /// The size that the incomplete frame will have; 0 if its header has not arrived.
-    #[doc(hidden)]
     #[must_use]
     pub fn pending_size(&self) -> usize {
         let header = self.header.filter(|_| self.lent_size.is_none());
@@ -274,14 +260,12 @@ impl<C: AsRef<[u8]>> Assembler<C> {
     }
 
     /// Bytes allocated for copies of received data.
-    #[doc(hidden)]
     #[must_use]
     pub fn allocated_size(&self) -> usize {
         self.held.allocated_size() + self.batch.allocated_size()
     }
 
     /// Like [`detach`](Self::detach), but allocates exactly `size` bytes, or the bytes held if more.
-    #[doc(hidden)]
     pub fn detach_exact(&mut self, size: usize) {
         self.consume_lent();
         self.held.detach_exact(size);
@@ -311,7 +295,6 @@ impl<C: AsRef<[u8]>> Assembler<C> {
 
     /// Leaves the unfinished frame in its chunks if `available` covers as many as it can come to hold,
     /// and otherwise [detaches](Self::detach) it. Returns the number of chunks kept.
-    #[doc(hidden)]
     pub fn keep_chunks(&mut self, available: usize) -> usize {
         self.consume_lent();
         self.held.prefers_leases = available >= LEASE_COUNT_MAX;
@@ -547,8 +530,8 @@ mod tests {
                     true => assembler.push_copy(&chunk),
                     false => assembler.push(&chunk),
                 }
-                assert!(assembler.next().unwrap().is_some());
-                assert!(assembler.next().unwrap().is_none());
+                assert!(assembler.next_frame().unwrap().is_some());
+                assert!(assembler.next_frame().unwrap().is_none());
                 assert!(assembler.keep_chunks(available) <= available.min(1));
                 assembler.take_released().for_each(drop);
             }

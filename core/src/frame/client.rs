@@ -223,13 +223,11 @@ pub struct ReplicaStatus {
 
 impl Status {
     /// The code among the `stages` of a node that is receiving from a peer over a slow link.
-    #[doc(hidden)]
     pub const RECEIVING: u8 = 96;
 }
 
 impl ReplicaStatus {
     /// `None` if the replica has not told this leader what it holds.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_lag(&self) -> Option<u64> {
         let is_copying = self.state == super::code::ReplicaState::CatchUp.code();

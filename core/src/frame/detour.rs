@@ -23,8 +23,6 @@ const RECOVERY_TIME: Nanos = Nanos::from_millis(30_000);
 pub struct Accepted {
     /// How long its oldest unconfirmed bytes have waited for a receipt.
     pub waited: Nanos,
-    /// The peer sends receipts, and takes the kinds of the data and bulk lanes on any connection, as from 0.1.7 on.
-    pub takes_detours: bool,
 }
 
 /// The connections of the control, data and bulk lane.
@@ -130,10 +128,7 @@ impl Detours {
             return lane;
         }
         let can_carry = |(carrier, connection): &(Lane, Option<Accepted>)| {
-            // Every release takes the data lane's kinds on the bulk lane.
-            let is_allowed =
-                connection.is_some_and(|it| it.takes_detours || *carrier == Lane::Bulk);
-            is_allowed && !self.has_failed(*carrier)
+            connection.is_some() && !self.has_failed(*carrier)
         };
         let carriers = [(Lane::Data, data), (Lane::Bulk, bulk), (Lane::Control, control)];
         carriers.into_iter().find(can_carry).map_or(lane, |(carrier, _)| carrier)
@@ -142,19 +137,18 @@ impl Detours {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Gate, Kind, v2};
+    use super::super::{Gate, Kind, extension};
     use super::Lane::{Bulk, Control, Data};
     use super::Verdict::{Failed, Recovered, Replace};
     use super::*;
 
     const fn waited(waited: Nanos) -> Option<Accepted> {
-        Some(Accepted { waited, takes_detours: true })
+        Some(Accepted { waited })
     }
 
     const UP: Option<Accepted> = waited(Nanos(SILENT_AFTER.0 - 1));
     const SILENT: Option<Accepted> = waited(SILENT_AFTER);
     const OVERDUE: Option<Accepted> = waited(RECEIPT_TIMEOUT);
-    const OLDER: Option<Accepted> = Some(Accepted { waited: Nanos(0), takes_detours: false });
     const LANES: [Lane; 3] = [Control, Data, Bulk];
     const HOUR: Nanos = Nanos::from_millis(3_600_000);
 
@@ -208,9 +202,6 @@ mod tests {
             ([UP, UP, None], [UP; 3], [Control, Data, Data]),
             ([UP, None, None], [UP; 3], [Control; 3]),
             ([UP, None, None], [None, UP, UP], LANES),
-            ([OLDER, None, OLDER], [OLDER; 3], [Control, Bulk, Bulk]),
-            ([OLDER, OLDER, None], [OLDER; 3], LANES),
-            ([OLDER, None, None], [OLDER; 3], LANES),
         ] {
             let mut detours = Detours::default();
             detours.on_listened(HOUR, during);
@@ -224,7 +215,8 @@ mod tests {
             for kind in Kind::ALL.iter().filter(|it| it.enters_on(lane)) {
                 assert!(kind.enters_on(carrier), "{kind} on {carrier}");
             }
-            let passes = |code, lane| v2::Message::body_size_max(code, Gate::Lane(lane)).is_some();
+            let passes =
+                |code, lane| extension::Message::body_size_max(code, Gate::Lane(lane)).is_some();
             assert!((0..=u8::MAX).all(|code| !passes(code, lane) || passes(code, carrier)));
         }
     }

@@ -6,7 +6,6 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Starts the text of every denial by access control.
-#[doc(hidden)]
 pub const DENIED_PREFIX: &str = "not authorised: ";
 
 /// First frame of every connection: who calls, and what the connection is for.
@@ -20,14 +19,14 @@ pub struct Hello {
     /// The incarnation of the caller's data directory; zero from a client.
     pub incarnation: u64,
     /// The caller's journal generation; zero from a client.
-    pub life: u64,
+    pub generation: u64,
     /// The random ids of the caller's recent starts, one per generation, newest first; 0 where unknown. Empty
     /// from a client.
     pub starts: Vec<u64>,
     /// The durable LSN that the called node last reported to the caller; zero from a client.
     pub heard_through: u64,
     /// The called node's journal generation at that report.
-    pub heard_life: u64,
+    pub heard_generation: u64,
     /// Shard that the connection is for, on the node that is called.
     pub shard: u16,
     /// The connection's `Lane`.

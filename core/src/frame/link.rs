@@ -2,8 +2,8 @@
 
 use super::assembler::{Assembler, TagPolicy};
 use super::code::RefusedReason;
+use super::extension::{self, Receipt, Received};
 use super::message::Message;
-use super::v2::{self, Receipt, Received};
 use crate::bugs::{self, Bug};
 use crate::id::{Nanos, NodeId};
 
@@ -24,7 +24,7 @@ pub struct LinkReplies {
 }
 
 impl LinkReplies {
-    /// `expect_sent_at` is `None` on a version 1 connection, where only a refusal is answered.
+    /// `expect_sent_at` is `None` until the link has connected.
     #[must_use]
     pub fn new(peer: NodeId, expect_sent_at: Option<Nanos>) -> Self {
         Self {
@@ -45,26 +45,17 @@ impl LinkReplies {
     }
 
     /// The caller has [decided](super::detour::Verdict::Replace) to wait no longer for a receipt.
-    #[doc(hidden)]
     pub fn give_up(&mut self) {
         self.is_given_up = true;
     }
 
-    /// Whether the peer has accepted the link with wire version 2.
+    /// Whether the peer has accepted the link.
     #[must_use]
     pub fn is_accepted(&self) -> bool {
         self.is_accepted
     }
 
-    /// Whether the peer sends [receipts](super::receipt), as from 0.1.7 on. The first comes with its `Accept`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn gets_receipts(&self) -> bool {
-        self.receipt.is_some()
-    }
-
     /// The latest receipt. It includes all earlier ones.
-    #[doc(hidden)]
     #[must_use]
     pub fn receipt(&self) -> Option<Receipt> {
         self.receipt
@@ -80,21 +71,23 @@ impl LinkReplies {
             (None, format!("invalid reply to the handshake: {what}"))
         };
         let failure = loop {
-            match self.assembler.next_any() {
+            match self.assembler.next() {
                 Ok(None) => return None,
-                Ok(Some(Received::V2(v2::Message::Accept(accept))))
+                Ok(Some(Received::Extension(extension::Message::Accept(accept))))
                     if accept.node == self.peer.0 || bugs::is_on(Bug::UncheckedAddressee) =>
                 {
                     self.accept_by = None;
                     self.is_accepted = true;
                 }
-                Ok(Some(Received::V2(v2::Message::Receipt(receipt)))) if self.is_accepted => {
+                Ok(Some(Received::Extension(extension::Message::Receipt(receipt))))
+                    if self.is_accepted =>
+                {
                     self.receipt = Some(receipt);
                 }
-                Ok(Some(Received::V2(_))) => {
+                Ok(Some(Received::Extension(_))) => {
                     break invalid(&"the peer did not confirm its node id");
                 }
-                Ok(Some(Received::V1(frame))) => {
+                Ok(Some(Received::Frame(frame))) => {
                     let Ok(Message::Refused(refused)) = frame.message() else {
                         break invalid(&frame.kind());
                     };
@@ -123,11 +116,11 @@ mod tests {
     use crate::id::ClusterId;
 
     fn accept(node: u64) -> bytes::Bytes {
-        v2::Message::Accept(v2::Accept { node }).frame(ClusterTag::of(ClusterId(1)))
+        extension::Message::Accept(extension::Accept { node }).frame(ClusterTag::of(ClusterId(1)))
     }
 
     fn receipt(size: u64) -> bytes::Bytes {
-        v2::Message::Receipt(Receipt { size, step: 1 }).frame(ClusterTag::of(ClusterId(1)))
+        extension::Message::Receipt(Receipt { size, step: 1 }).frame(ClusterTag::of(ClusterId(1)))
     }
 
     #[test]
@@ -137,9 +130,8 @@ mod tests {
 
         let mut replies = LinkReplies::new(NodeId(2), Some(Nanos(0)));
         assert_eq!(replies.push(&accept(2)), None);
-        assert!(replies.is_accepted() && !replies.gets_receipts());
+        assert!(replies.is_accepted() && replies.receipt().is_none());
         assert_eq!(replies.push(&[receipt(1), receipt(2)].concat()), None);
-        assert!(replies.gets_receipts());
         assert_eq!(replies.receipt().map(|it| it.size), Some(2));
         assert!(!replies.is_overdue(Nanos(u64::MAX)));
         replies.give_up();

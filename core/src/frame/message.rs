@@ -203,7 +203,7 @@ assert_layout! {
     NodeAddress: 24 bytes, align 8, address at 16;
     LogName: 12 bytes, align 4, name at 4;
     Refused: 12 bytes, align 4, cause at 10;
-    Heartbeat: 72 bytes, align 8, doubts_past at 64;
+    Heartbeat: 72 bytes, align 8, is_unsure at 64;
     Beat: 40 bytes, align 8, group at 32;
     HeartbeatAck: 32 bytes, align 8, fragments at 24;
     BeatAck: 40 bytes, align 8, group at 32;

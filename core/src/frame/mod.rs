@@ -7,23 +7,20 @@
 pub mod assembler;
 pub mod client;
 pub mod code;
-#[doc(hidden)]
 pub mod detour;
+pub mod extension;
 pub mod greeting;
 pub mod header;
 mod held;
-#[doc(hidden)]
 pub mod link;
 pub mod message;
 pub mod payload;
 pub mod peer;
-#[doc(hidden)]
 pub mod receipt;
 pub mod refusal;
 pub(crate) mod status_request;
 pub mod sum;
-#[doc(hidden)]
-pub mod v2;
+pub mod version;
 pub mod writer;
 
 use rkyv::util::AlignedVec;
@@ -258,7 +255,7 @@ impl<'a> Frame<'a> {
         let body = match self.header.kind {
             // An extended append's conditions follow.
             Kind::Append => &self.body[..size_of::<client::ArchivedAppend>()],
-            Kind::TrimRequest => &self.body[..v2::trim::TOKEN_AT],
+            Kind::TrimRequest => &self.body[..extension::trim::TOKEN_AT],
             _ => self.body,
         };
         Message::read(self.header.kind, body)

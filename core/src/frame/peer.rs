@@ -29,7 +29,7 @@ pub struct Heartbeat {
     pub beats: Vec<Beat>,
     /// 1: the sender has durably recorded that it may have lost state acknowledged in earlier journal
     /// generations.
-    pub doubts_past: u8,
+    pub is_unsure: u8,
 }
 
 /// The part of a heartbeat for one group.
@@ -250,7 +250,7 @@ pub struct StateReport {
     /// Group.
     pub group: u32,
     /// What it may have lost: 1 blocks, 2 its term or vote, 3 both.
-    pub doubt: u8,
+    pub possible_loss: u8,
     /// 1: it leads.
     pub is_leader: u8,
     /// 1: a reply. 0: a request.

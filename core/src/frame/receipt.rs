@@ -7,7 +7,7 @@
 //! Receipts never hold back a send, because TCP controls congestion. Their step tells the caller the link's rate, and
 //! so how few [unsent bytes](SentBytes::unsent_size_max) keep the link busy.
 
-use super::v2::Receipt;
+use super::extension::Receipt;
 use crate::id::Nanos;
 
 /// A step is what arrives in this time, so that a busy connection gets about 50 receipts a second.

@@ -25,7 +25,6 @@ pub mod segment;
 pub(crate) mod state;
 #[cfg(test)]
 pub(crate) mod test_rng;
-#[doc(hidden)]
 pub mod time_index;
 
 pub use block::builder;
@@ -35,7 +34,6 @@ pub use meta::{persist, pins};
 pub use recovery::partial_log as pieces;
 pub use segment::{footer, lead_in};
 pub use state::tail::{Base, Entry, Tail};
-#[doc(hidden)]
 pub use state::transactions;
 pub use state::{producers, tail, trims};
 
@@ -79,7 +77,7 @@ pub struct HardState {
 /// Acknowledged state that a replica may have lost to a disk fault. The replica is left out of
 /// quorums that depend on that state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Doubt {
+pub struct PossibleLoss {
     /// The end of the log may be missing or stale.
     pub log: bool,
     /// There may have been a higher term, or a vote in this one.
@@ -88,7 +86,7 @@ pub struct Doubt {
     pub holes: bool,
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for PossibleLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = [(self.log, "log"), (self.vote, "vote"), (self.holes, "holes")];
         let flags: Vec<_> = flags.iter().filter(|(is_set, _)| *is_set).collect();
@@ -97,7 +95,7 @@ impl fmt::Display for Doubt {
     }
 }
 
-impl Doubt {
+impl PossibleLoss {
     /// All flags set.
     pub const ALL: Self = Self { log: true, vote: true, holes: true };
 

@@ -4,7 +4,7 @@ use super::timer::Timer;
 use super::unsure::FORGOTTEN_TERM_COUNT;
 use super::{After, ConfigurationEntry, Message, Outbox, Output, Raft};
 use crate::id::{Nanos, NodeId, Term};
-use crate::log::{Doubt, Entry, HardState};
+use crate::log::{Entry, HardState, PossibleLoss};
 
 impl Raft {
     /// Lets `first` campaign in a new group without waiting for a timeout. The others grant its
@@ -26,10 +26,9 @@ impl Raft {
     /// lose committed blocks. Call [`Raft::force_configuration`] next.
     pub(crate) fn force_term(&mut self, now: Nanos, out: &mut Outbox) {
         self.pass(now);
-        self.is_fixed = false;
         if self.recovery.take().is_some() {
             self.timers.stop(Timer::Report);
-            out.list.push(Output::Doubts(Doubt::default()));
+            out.list.push(Output::PossibleLoss(PossibleLoss::default()));
         }
         let removed_in = self.removed_at.map_or(Term(0), |block| block.term);
         let term = Term(self.hard.term.max(removed_in).0 + FORGOTTEN_TERM_COUNT);

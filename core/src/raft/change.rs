@@ -27,7 +27,7 @@ use super::{
 };
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId};
-use crate::log::{Doubt, Entry, HardState, Tail};
+use crate::log::{Entry, HardState, PossibleLoss, Tail};
 
 /// The durable state of a replica whose group can change members.
 #[derive(Clone, Debug)]
@@ -46,17 +46,15 @@ pub struct StoredReplica {
     /// helps elect no log that is older.
     pub removed_at: Option<BlockId>,
     /// What the disk may have lost.
-    pub doubt: Doubt,
-    /// As `number` in [`Raft::doubting`].
-    pub doubt_number: u64,
+    pub possible_loss: PossibleLoss,
+    /// It must grow with every start and every loss.
+    pub recovery_number: u64,
 }
 
 /// Why a membership change cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChangeRefusal {
-    /// See [`Raft::enable_changes`].
-    NotEnabled,
     /// No block can be proposed now.
     Propose(ProposeRefusal),
     /// The leader has not yet committed a block of its term.
@@ -77,9 +75,8 @@ pub enum ChangeRefusal {
     NoLiveQuorum,
 }
 
-#[doc(hidden)]
 impl Raft {
-    /// Starts a follower with membership changes enabled. `config.voters` is ignored.
+    /// Starts a follower. The recovered state counts as durable. `config.voters` is ignored.
     #[must_use]
     pub fn open(now: Nanos, config: &Config, stored: StoredReplica) -> Self {
         let mut entries = stored.configurations.into_iter();
@@ -92,22 +89,11 @@ impl Raft {
             history.push(entry, &stored.tail);
         }
         let mut raft = Self::start(now, config, history, stored.hard, stored.tail, stored.commit);
-        raft.is_fixed = false;
         raft.removed_at = stored.removed_at.filter(|_| !bugs::is_on(Bug::RecreatedReplicaVotes));
-        if stored.doubt.is_any() {
-            raft.become_unsure(stored.doubt, stored.doubt_number);
+        if stored.possible_loss.is_any() {
+            raft.become_unsure(stored.possible_loss, stored.recovery_number);
         }
         raft
-    }
-
-    /// Enables changes on a replica from [`Raft::new`] or [`Raft::doubting`]. The host must record
-    /// this durably before the replica takes a configuration block, and restart with [`Raft::open`].
-    pub fn enable_changes(&mut self) {
-        if std::mem::take(&mut self.is_fixed)
-            && let Some(recovery) = &mut self.recovery
-        {
-            recovery.restart_rounds();
-        }
     }
 
     /// The configuration in effect, committed or not.
@@ -136,9 +122,6 @@ impl Raft {
         voters: &[NodeId],
         learners: &[NodeId],
     ) -> Result<Configuration, ChangeRefusal> {
-        if self.is_fixed {
-            return Err(ChangeRefusal::NotEnabled);
-        }
         let target = Configuration::new(voters, &[], learners).map_err(ChangeRefusal::Invalid)?;
         self.can_propose().map_err(ChangeRefusal::Propose)?;
         if !self.has_committed_own_term() && !bugs::is_on(Bug::ChangeBeforeOwnCommit) {
@@ -233,10 +216,6 @@ impl Raft {
         };
         (is_due && self.can_propose().is_ok() && !self.must_hand_over())
             .then(|| self.configuration().without_outgoing())
-    }
-
-    pub(crate) fn has_fixed_voters(&self) -> bool {
-        self.is_fixed
     }
 
     /// The block that holds the configuration in effect.

@@ -97,7 +97,7 @@ impl Raft {
     /// behaves the same, because only [`Raft::on_peer_refused`] depends on the order of ids.
     #[must_use]
     pub fn renamed(&self, name: impl Fn(NodeId) -> NodeId) -> Self {
-        assert!(self.is_fixed, "configurations are not renamed");
+        assert!(self.configuration_block().index.0 == 0, "configurations are not renamed");
         let mut renamed = self.clone();
         let mut voters: Vec<_> = self.voters().iter().copied().map(&name).collect();
         voters.sort_unstable();
@@ -108,6 +108,7 @@ impl Raft {
         if let Some(recovery) = &mut renamed.recovery {
             rename_keys(&mut recovery.answered, &name);
             rename_keys(&mut recovery.reports, &name);
+            rename_keys(&mut recovery.scope.latest, &name);
         }
         match &mut renamed.role {
             RoleState::Follower { appending } => {
@@ -130,6 +131,6 @@ impl Raft {
     }
 }
 
-fn rename_keys<T: Copy>(map: &mut BTreeMap<NodeId, T>, name: impl Fn(NodeId) -> NodeId) {
-    *map = map.iter().map(|(node, value)| (name(*node), *value)).collect();
+fn rename_keys<T: Clone>(map: &mut BTreeMap<NodeId, T>, name: impl Fn(NodeId) -> NodeId) {
+    *map = map.iter().map(|(node, value)| (name(*node), value.clone())).collect();
 }

@@ -39,7 +39,7 @@ impl Raft {
         if !self.admits_any(from, out) || !self.is_well_formed(request.is_plausible()) {
             return None;
         }
-        if self.doubt().vote {
+        if self.possible_loss().vote {
             return None; // This node may have forgotten a vote in a later term.
         }
         if request.term < self.hard.term {
@@ -78,7 +78,7 @@ impl Raft {
         let is_known = request.prev_index <= self.known_index();
         let fits = is_known && self.matches_at(request.prev_index, request.prev_term);
         let follows = matches!(self.role, RoleState::Follower { .. });
-        if !follows || request.term != self.hard.term || self.doubt().is_any() || !fits {
+        if !follows || request.term != self.hard.term || self.possible_loss().is_any() || !fits {
             return None;
         }
         self.maybe_accept(leader, request, out)
@@ -91,7 +91,6 @@ impl Raft {
     }
 
     /// Like [`Raft::appended`], with the configurations that the copied blocks hold.
-    #[doc(hidden)]
     pub fn appended_with(
         &mut self,
         now: Nanos,
@@ -110,7 +109,6 @@ impl Raft {
             self.push(*entry);
         }
         for entry in configurations {
-            assert!(!self.is_fixed, "membership changes are enabled first");
             self.history.push(entry.clone(), &self.tail);
         }
         self.verified = self.verified.max(self.tail.last_index());
@@ -127,7 +125,7 @@ impl Raft {
         let followed = self.admits_any(from, out)
             && self.is_well_formed(plausible)
             && beat.term >= self.hard.term
-            && !self.doubt().vote
+            && !self.possible_loss().vote
             && self.maybe_follow(from, beat.term, out);
         if !followed {
             return BeatAck { term: self.hard.term, round: 0, durable: Index(0) };

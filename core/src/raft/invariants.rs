@@ -73,7 +73,7 @@ fn check_state(raft: &Raft) {
         term = entry.term;
     }
     if raft.recovery.is_some() {
-        assert!(raft.doubt().is_any(), "an unsure replica has a loss flag");
+        assert!(raft.possible_loss().is_any(), "an unsure replica has a loss flag");
         assert!(
             matches!(raft.role, RoleState::Follower { .. }),
             "an unsure replica does not campaign"

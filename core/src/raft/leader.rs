@@ -159,8 +159,7 @@ impl Raft {
         while let Some(peer) = self.peer_at(position) {
             // Learners wait for this term's first commit. Otherwise a learner could hold the only
             // block of this term and refuse a candidate whose configuration needs its vote.
-            if self.is_fixed || self.configuration().is_voter(peer) || self.has_committed_own_term()
-            {
+            if self.configuration().is_voter(peer) || self.has_committed_own_term() {
                 self.send_blocks(peer, links, out);
             }
             position += 1;

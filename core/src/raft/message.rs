@@ -2,7 +2,7 @@
 
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
 use crate::limits::{BLOCK_SIZE_MAX, TAIL_KEEP_COUNT, UNDECIDED_SIZE_MAX, VOTER_COUNT_MAX};
-use crate::log::{Doubt, HardState};
+use crate::log::{HardState, PossibleLoss};
 
 use super::unsure::Report;
 
@@ -169,7 +169,7 @@ pub enum Output {
     Persist(HardState),
     /// The flags for what this replica may have lost have changed. Store them with the next hard
     /// state. After a crash before that, the replica merely repeats its recovery.
-    Doubts(Doubt),
+    PossibleLoss(PossibleLoss),
     /// Send a message on the control lane.
     Send {
         /// The recipient.
@@ -296,8 +296,6 @@ pub enum TransferRefusal {
 /// Counts of protocol violations by peers. Such messages are ignored, and never cause a panic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Faults {
-    /// Messages from a non-member. Counted only while membership changes are disabled.
-    pub unknown_sender_count: u64,
     /// Messages with impossible values: gaps between indexes, decreasing terms, or huge numbers.
     pub malformed_count: u64,
     /// Messages that contradict Raft's safety properties, such as two leaders in one term or a leader that

@@ -46,9 +46,7 @@ mod timer;
 mod transfer;
 mod unsure;
 
-#[doc(hidden)]
 pub use change::{ChangeRefusal, StoredReplica};
-#[doc(hidden)]
 pub use configuration::{Configuration, ConfigurationEntry, InvalidConfiguration};
 pub(crate) use links::Links;
 pub use loss::Loss;
@@ -58,7 +56,6 @@ pub use message::{
     Outbox, Output, ProposeRefusal, TransferRefusal,
 };
 pub use progress::{Progress, State as ProgressState};
-#[doc(hidden)]
 pub use scope::ConfigurationReport;
 pub use timer::Timeouts;
 pub use unsure::{FORGOTTEN_TERM_COUNT, Report};
@@ -131,8 +128,6 @@ pub struct Raft {
     leader: Option<NodeId>,
     /// Present while the replica may have lost acknowledged state; see `unsure.rs`. It then never campaigns.
     recovery: Option<Box<Recovery>>,
-    /// Membership changes are disabled, so the local configuration cannot be out of date.
-    is_fixed: bool,
     config: Settings,
     faults: Faults,
     timeouts: Timeouts,
@@ -164,8 +159,8 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// Starts a follower with fixed voters. The recovered state counts as durable, and as committed
-    /// through `commit`.
+    /// Like [`Raft::open`], for a log without a configuration block.
+    #[cfg(feature = "sim")]
     #[must_use]
     pub fn new(now: Nanos, config: Config, hard: HardState, tail: Tail, commit: Index) -> Self {
         config.assert_valid();
@@ -221,7 +216,6 @@ impl Raft {
             role: RoleState::Follower { appending: None },
             config: Settings { group: config.group, me: config.me, bounds: config.bounds },
             history,
-            is_fixed: true,
             removed_at: None,
         };
         raft.wait_for_leader();
@@ -234,9 +228,7 @@ impl Raft {
     /// Applies the term rules (thesis 3.3) to a peer's message, then dispatches it.
     pub fn step(&mut self, now: Nanos, from: NodeId, message: Message, out: &mut Outbox) {
         self.pass(now);
-        if let Message::StateReport(report) = message
-            && !self.is_fixed
-        {
+        if let Message::StateReport(report) = message {
             return self.receive_report(from, report, None, out);
         }
         if !self.admits_message(from, &message, out) || !self.is_well_formed(message.is_plausible())
@@ -275,7 +267,7 @@ impl Raft {
                     self.on_timeout_now(from, out);
                 }
             }
-            Message::StateReport(report) => self.on_state_report(from, report, None, out),
+            Message::StateReport(_) => unreachable!("reports are handled above"),
         }
     }
 
@@ -314,15 +306,6 @@ impl Raft {
             _ => self.timers.deadline(Timer::Report),
         };
         deadline.unwrap_or(Nanos(u64::MAX))
-    }
-
-    /// Whether the group has a journal write in flight. If not, [`Raft::passed_over`] can replace
-    /// [`Raft::stored`].
-    #[must_use]
-    pub fn awaits_disk(&self) -> bool {
-        self.hard_pending.is_some()
-            || self.installing.is_some()
-            || self.durable() < self.tail.last_index()
     }
 
     /// Whether [`Raft::stored`] may have an effect beyond [`Raft::passed_over`]. For ordinary blocks it

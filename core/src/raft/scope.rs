@@ -1,4 +1,4 @@
-//! The nodes that an unsure replica must hear from when members can change.
+//! The nodes that an unsure replica must hear from.
 //!
 //! The replica may have lost configurations, so it cannot rely on its own. Each report therefore
 //! carries the sender's committed and latest configuration. The *scope* is the newest committed
@@ -36,7 +36,7 @@ pub struct ConfigurationReport {
 pub(super) struct Scope {
     committed: ConfigurationEntry,
     /// The latest configuration of each node that has reported one.
-    latest: BTreeMap<NodeId, ConfigurationEntry>,
+    pub(super) latest: BTreeMap<NodeId, ConfigurationEntry>,
     /// The members of all configurations in scope.
     nodes: BTreeSet<NodeId>,
     /// Nodes outside the scope that were asked since the report timer last fired.

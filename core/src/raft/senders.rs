@@ -8,17 +8,15 @@ use crate::bugs::{self, Bug};
 use crate::id::NodeId;
 
 impl Raft {
-    pub(super) fn admits_member(&mut self, from: NodeId) -> bool {
-        let is_member = self.membership().is_other(from);
-        // Late messages from removed members are normal.
-        self.faults.unknown_sender_count += u64::from(!is_member && self.is_fixed);
-        is_member || !self.is_fixed && bugs::is_on(Bug::RemovedNodeRaisesTerm)
+    /// Late messages from removed members are normal.
+    pub(super) fn admits_member(&self, from: NodeId) -> bool {
+        self.membership().is_other(from) || bugs::is_on(Bug::RemovedNodeRaisesTerm)
     }
 
-    /// Admits any other node if members can change. An unsure replica asks an unknown sender for a
+    /// Admits any other node. An unsure replica asks an unknown sender for a
     /// report, because all the members that it knows may be gone.
     pub(super) fn admits_any(&mut self, from: NodeId, out: &mut Outbox) -> bool {
-        if self.is_fixed || from == self.config.me {
+        if from == self.config.me {
             return self.admits_member(from);
         }
         self.request_outside_report(from, out);

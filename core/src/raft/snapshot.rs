@@ -33,7 +33,10 @@ impl Raft {
     ) -> bool {
         self.pass(now);
         let is_plausible = message::is_plausible(term, base.index) && base.term <= term;
-        if !self.admits_any(from, out) || !self.is_well_formed(is_plausible) || self.doubt().vote {
+        if !self.admits_any(from, out)
+            || !self.is_well_formed(is_plausible)
+            || self.possible_loss().vote
+        {
             return false;
         }
         if term < self.hard.term {
@@ -60,24 +63,12 @@ impl Raft {
         known.is_none()
     }
 
-    /// Replaces the log with a snapshot through `base`, whose checkpoint is in the write batch at
-    /// `lsn`. All blocks are discarded; the snapshot covers the committed ones.
-    pub fn install(&mut self, from: NodeId, base: Base, lsn: Lsn, out: &mut Outbox) {
-        assert!(self.is_fixed, "the snapshot needs a configuration");
-        self.install_with(Some(from), base, self.history.latest().clone(), lsn, out);
-    }
-
-    /// Like [`Raft::install`], without a leader: this log has a gap up to `base`, and all other replicas have
-    /// trimmed those blocks. The blocks after `base` count as missing until [`Raft::restored`] supplies them.
-    pub fn install_alone(&mut self, base: Base, lsn: Lsn, out: &mut Outbox) {
-        assert!(self.is_fixed, "the snapshot needs a configuration");
-        self.install_with(None, base, self.history.latest().clone(), lsn, out);
-    }
-
-    /// Like [`Raft::install`], or [`Raft::install_alone`] if `from` is `None`, with the
-    /// configuration in effect at `base`.
-    #[doc(hidden)]
-    pub fn install_with(
+    /// Replaces the log with a snapshot through `base`, whose checkpoint is in the write batch at `lsn`. All blocks are
+    /// discarded; the snapshot covers the committed ones. `entry` is the configuration in effect at `base`.
+    ///
+    /// Without a leader, this log has a gap up to `base`, and all other replicas have trimmed those blocks. The blocks
+    /// after `base` then count as missing until [`Raft::restored`] supplies them.
+    pub fn install(
         &mut self,
         from: Option<NodeId>,
         base: Base,
@@ -87,7 +78,7 @@ impl Raft {
     ) {
         assert!(self.leader == from, "a snapshot comes from the leader, if there is one");
         assert!(
-            from.is_some() || self.doubt().holes,
+            from.is_some() || self.possible_loss().holes,
             "without a leader, a snapshot only fills a gap"
         );
         assert!(entry.block.index <= base.index, "the snapshot covers its configuration");
@@ -208,7 +199,13 @@ mod tests {
         assert!(accepted.is_some());
         // The journal is full, so the block is not copied. Meanwhile the leader trims past it.
         assert!(raft.offer(NOW, LEADER, Term(5), &base(9, 5), &mut out));
-        raft.install(LEADER, base(9, 5), Lsn(8192), &mut out);
+        raft.install(
+            Some(LEADER),
+            base(9, 5),
+            raft.configuration_report().latest,
+            Lsn(8192),
+            &mut out,
+        );
         assert_eq!((raft.last(), raft.commit()), (Index(9), Index(9)));
     }
 
@@ -220,7 +217,13 @@ mod tests {
         assert!(raft.offer(NOW, LEADER, Term(5), &base(3, 4), &mut out));
         assert_eq!(raft.last(), Index(4), "an offer alone changes nothing");
         out.list.clear();
-        raft.install(LEADER, base(3, 4), Lsn(8192), &mut out);
+        raft.install(
+            Some(LEADER),
+            base(3, 4),
+            raft.configuration_report().latest,
+            Lsn(8192),
+            &mut out,
+        );
         assert_eq!((raft.last(), raft.commit()), (Index(3), Index(3)));
         // Four old blocks are on disk, but none is known to match the leader's log.
         assert_eq!(raft.durable(), Index(0));

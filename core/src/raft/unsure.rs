@@ -1,4 +1,4 @@
-//! Recovery of an unsure replica: one whose disk may have lost acknowledged state ([`Doubt`]). It
+//! Recovery of an unsure replica: one whose disk may have lost acknowledged state ([`PossibleLoss`]). It
 //! asks every node in its scope for a report. With fixed voters these are the other voters;
 //! otherwise see `scope.rs`.
 //!
@@ -33,10 +33,9 @@ use super::{
 };
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId, Term};
-use crate::log::{Doubt, HardState, Tail};
+use crate::log::{HardState, PossibleLoss, Tail};
 
 /// Terms skipped after an accepted loss: more than a quorum can have forgotten.
-#[doc(hidden)]
 pub const FORGOTTEN_TERM_COUNT: u64 = 1 << 20;
 
 /// Added to the request number when the rounds restart. Even, and without a small multiple near
@@ -57,7 +56,7 @@ pub struct Report {
     /// The sender's commit index.
     pub commit: Index,
     /// The state that the sender may have lost.
-    pub doubt: Doubt,
+    pub possible_loss: PossibleLoss,
     /// Whether the sender leads.
     pub is_leader: bool,
     /// False for a request.
@@ -67,14 +66,14 @@ pub struct Report {
 /// The recovery state of an unsure replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
-    pub(super) doubt: Doubt,
+    pub(super) possible_loss: PossibleLoss,
     /// The first round's request number. The second round uses the next.
     number: u64,
     /// The nodes that answered the first round, and whether each was unsure.
     pub(super) answered: BTreeMap<NodeId, bool>,
     /// The latest replies of the second round.
     pub(super) reports: BTreeMap<NodeId, Report>,
-    scope: Scope,
+    pub(super) scope: Scope,
     /// A leader's term, and its commit index after it discarded this replica's acknowledgements.
     floor: Option<(Term, Index)>,
     /// An operator has accepted losing what only unsure replicas stored.
@@ -108,26 +107,27 @@ impl Recovery {
 impl Raft {
     /// Like [`Raft::new`], for an unsure replica. `number` must grow with every start and every
     /// loss.
+    #[cfg(feature = "sim")]
     #[must_use]
-    pub fn doubting(
+    pub fn unsure(
         now: Nanos,
         config: Config,
         hard: HardState,
         tail: Tail,
         commit: Index,
-        doubt: Doubt,
+        possible_loss: PossibleLoss,
         number: u64,
     ) -> Self {
-        assert!(doubt.is_any(), "a replica without a loss starts with Raft::new");
+        assert!(possible_loss.is_any(), "a replica without a loss starts with Raft::new");
         assert!(config.voters.len() > 1, "recovery needs another voter");
         let mut raft = Self::new(now, config, hard, tail, commit);
-        raft.become_unsure(doubt, number);
+        raft.become_unsure(possible_loss, number);
         raft
     }
 
-    pub(super) fn become_unsure(&mut self, doubt: Doubt, number: u64) {
+    pub(super) fn become_unsure(&mut self, possible_loss: PossibleLoss, number: u64) {
         self.recovery = Some(Box::new(Recovery {
-            doubt,
+            possible_loss,
             number: 2 * number,
             answered: BTreeMap::new(),
             reports: BTreeMap::new(),
@@ -141,21 +141,20 @@ impl Raft {
 
     /// Marks the replica unsure because a peer has evidence of a loss. `number` must grow with
     /// every start and every loss.
-    pub fn fall_into_doubt(&mut self, now: Nanos, number: u64, out: &mut Outbox) {
+    pub fn suspect_loss(&mut self, now: Nanos, number: u64, out: &mut Outbox) {
         self.pass(now);
-        assert!(!self.is_fixed || self.voters().len() > 1, "recovery needs another voter");
         if !matches!(self.role, RoleState::Follower { .. }) {
             self.become_follower(self.hard, None, out);
         }
-        let doubt = Doubt { holes: self.doubt().holes, ..Doubt::ALL };
-        self.become_unsure(doubt, number);
-        out.list.push(Output::Doubts(doubt));
+        let possible_loss = PossibleLoss { holes: self.possible_loss().holes, ..PossibleLoss::ALL };
+        self.become_unsure(possible_loss, number);
+        out.list.push(Output::PossibleLoss(possible_loss));
     }
 
     /// The acknowledged state that this replica may have lost.
     #[must_use]
-    pub fn doubt(&self) -> Doubt {
-        self.recovery.as_ref().map_or_else(Doubt::default, |recovery| recovery.doubt)
+    pub fn possible_loss(&self) -> PossibleLoss {
+        self.recovery.as_ref().map_or_else(PossibleLoss::default, |recovery| recovery.possible_loss)
     }
 
     /// Accepts losing what only unsure replicas stored. Has no effect if they are a minority.
@@ -178,11 +177,11 @@ impl Raft {
     }
 
     /// The replicas known to be unsure, including this one. Empty if this one is sure.
-    pub fn doubters(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn unsure_members(&self) -> impl Iterator<Item = NodeId> + '_ {
         let me = self.recovery.as_ref().map(|_| self.config.me);
         let others = self.recovery.iter().flat_map(|recovery| {
             recovery.scope.others(self.config.me).filter(|node| match recovery.reports.get(node) {
-                Some(report) => report.doubt.is_any(),
+                Some(report) => report.possible_loss.is_any(),
                 None => recovery.answered.get(node) == Some(&true),
             })
         });
@@ -193,19 +192,6 @@ impl Raft {
     /// false, changing nothing, if the log has moved on or `tail` has a later term than this
     /// replica.
     pub fn restored(
-        &mut self,
-        tail: Tail,
-        commit: Index,
-        is_whole: bool,
-        out: &mut Outbox,
-    ) -> bool {
-        assert!(self.is_fixed, "the blocks need their configurations");
-        self.restored_with(tail, &[], commit, is_whole, out)
-    }
-
-    /// Like [`Raft::restored`], with the configurations that `tail` holds.
-    #[doc(hidden)]
-    pub fn restored_with(
         &mut self,
         mut tail: Tail,
         configurations: &[ConfigurationEntry],
@@ -238,7 +224,7 @@ impl Raft {
             self.advance_commit(commit, out);
         }
         if is_whole {
-            self.settle(out, |doubt| doubt.holes = false);
+            self.settle(out, |possible_loss| possible_loss.holes = false);
         }
         true
     }
@@ -247,7 +233,11 @@ impl Raft {
     /// changing nothing, if the log has moved on or a leader is known.
     pub fn overrule(&mut self, from: Index, out: &mut Outbox) -> bool {
         let is_idle = matches!(self.role, RoleState::Follower { appending: None });
-        if !self.doubt().holes || !is_idle || self.leader.is_some() || from <= self.known_index() {
+        if !self.possible_loss().holes
+            || !is_idle
+            || self.leader.is_some()
+            || from <= self.known_index()
+        {
             return false;
         }
         self.truncate(from, out);
@@ -262,13 +252,14 @@ impl Raft {
             return true;
         };
         let first = self.tail.last_index().next();
-        let has_it = |report: &Report| report.last_index >= first || report.doubt.lacks_blocks();
+        let has_it =
+            |report: &Report| report.last_index >= first || report.possible_loss.lacks_blocks();
         let is_lost = self.is_reported_quorum(recovery, has_it);
         let has_all = self.has_all_reports(recovery);
         if has_all {
-            self.settle(out, |doubt| {
-                doubt.holes = false;
-                doubt.log |= is_lost;
+            self.settle(out, |possible_loss| {
+                possible_loss.holes = false;
+                possible_loss.log |= is_lost;
             });
         }
         has_all
@@ -276,8 +267,10 @@ impl Raft {
 
     /// Abandons a gap because the blocks after it were discarded. The log's end is then unsure.
     pub fn let_go(&mut self, out: &mut Outbox) {
-        if self.doubt().holes {
-            self.settle(out, |doubt| (doubt.log, doubt.holes) = (true, false));
+        if self.possible_loss().holes {
+            self.settle(out, |possible_loss| {
+                (possible_loss.log, possible_loss.holes) = (true, false)
+            });
         }
     }
 
@@ -287,7 +280,7 @@ impl Raft {
         }
         // An unneeded acceptance must not carry over to a later loss.
         let are_sure = |recovery: &Recovery| {
-            self.has_all_reports(recovery) && self.are_minority(recovery, Doubt::is_any)
+            self.has_all_reports(recovery) && self.are_minority(recovery, PossibleLoss::is_any)
         };
         let is_over = self.recovery.as_deref().is_some_and(are_sure);
         if let Some(recovery) = &mut self.recovery {
@@ -317,13 +310,14 @@ impl Raft {
         };
         // A majority that lost blocks may have lost a configuration, and the scope may be wrong.
         let lacks_blocks = |node| match recovery.reports.get(&node) {
-            Some(report) => report.doubt.lacks_blocks(),
-            None => node == self.config.me && self.reported_doubt().lacks_blocks(),
+            Some(report) => report.possible_loss.lacks_blocks(),
+            None => node == self.config.me && self.reported_possible_loss().lacks_blocks(),
         };
-        let knows_scope = self.is_fixed || !recovery.scope.has_majority(lacks_blocks);
-        let is_minority = knows_scope && self.are_minority(recovery, |doubt| doubt.vote);
+        let knows_scope = !recovery.scope.has_majority(lacks_blocks);
+        let is_minority =
+            knows_scope && self.are_minority(recovery, |possible_loss| possible_loss.vote);
         let may_recover = is_minority || recovery.is_loss_accepted;
-        if !recovery.doubt.vote || !self.has_all_reports(recovery) || !may_recover {
+        if !recovery.possible_loss.vote || !self.has_all_reports(recovery) || !may_recover {
             return;
         }
         let reports = recovery.reports.values();
@@ -333,7 +327,7 @@ impl Raft {
             term.0 += FORGOTTEN_TERM_COUNT;
         }
         let me = Some(self.config.me);
-        self.settle(out, |doubt| doubt.vote = false);
+        self.settle(out, |possible_loss| possible_loss.vote = false);
         if term > self.hard.term || self.hard.vote.is_none() {
             self.become_follower(HardState { term, vote: me }, None, out);
         }
@@ -350,8 +344,10 @@ impl Raft {
         let is_verified = term == self.hard.term
             && self.tail.term_at(commit) == Some(term)
             && self.verified.min(self.durable()) >= commit;
-        if recovery.doubt.lacks_blocks() && !recovery.doubt.vote && is_verified {
-            self.settle(out, |doubt| (doubt.log, doubt.holes) = (false, false));
+        if recovery.possible_loss.lacks_blocks() && !recovery.possible_loss.vote && is_verified {
+            self.settle(out, |possible_loss| {
+                (possible_loss.log, possible_loss.holes) = (false, false)
+            });
         }
     }
 
@@ -360,38 +356,37 @@ impl Raft {
         let Some(recovery) = &self.recovery else {
             return;
         };
-        let doubt = recovery.doubt;
+        let possible_loss = recovery.possible_loss;
         // Without a loss this matters when every quorum needs this replica, as a small voter set
         // does during a change: it would refuse all older logs and never campaign itself.
-        let may_recover = !self.is_fixed || recovery.is_loss_accepted;
-        if may_recover
-            && doubt.log
-            && !doubt.vote
-            && !doubt.holes
+        if possible_loss.log
+            && !possible_loss.vote
+            && !possible_loss.holes
             && self.is_complete(recovery, self.log_end())
         {
-            self.settle(out, |doubt| doubt.log = false);
+            self.settle(out, |possible_loss| possible_loss.log = false);
         }
     }
 
     /// Whether the loss is accepted, and no log can still grow by filling a gap.
     fn may_continue_with_loss(&self, recovery: &Recovery) -> bool {
         let mut reports = recovery.reports.values();
-        let has_no_gap = !recovery.doubt.holes && reports.all(|report| !report.doubt.holes);
+        let has_no_gap =
+            !recovery.possible_loss.holes && reports.all(|report| !report.possible_loss.holes);
         recovery.is_loss_accepted && has_no_gap
     }
 
-    fn settle(&mut self, out: &mut Outbox, change: impl FnOnce(&mut Doubt)) {
+    fn settle(&mut self, out: &mut Outbox, change: impl FnOnce(&mut PossibleLoss)) {
         let Some(recovery) = &mut self.recovery else {
             return;
         };
-        change(&mut recovery.doubt);
-        let doubt = recovery.doubt;
-        if !doubt.is_any() {
+        change(&mut recovery.possible_loss);
+        let possible_loss = recovery.possible_loss;
+        if !possible_loss.is_any() {
             self.recovery = None;
             self.timers.stop(Timer::Report);
         }
-        out.list.push(Output::Doubts(doubt));
+        out.list.push(Output::PossibleLoss(possible_loss));
     }
 
     /// Whether recovery allows this vote. The usual election rules apply as well.
@@ -399,7 +394,7 @@ impl Raft {
         let Some(recovery) = &self.recovery else {
             return true;
         };
-        if recovery.doubt.vote {
+        if recovery.possible_loss.vote {
             return false;
         }
         if bugs::is_on(Bug::UnsureReplicaVotes) {
@@ -412,20 +407,21 @@ impl Raft {
     /// Whether the reports show that a log ending at `end` has every committed block, apart from
     /// an accepted loss.
     fn is_complete(&self, recovery: &Recovery, end: (Term, Index)) -> bool {
-        let is_minority = self.are_minority(recovery, Doubt::is_any);
+        let is_minority = self.are_minority(recovery, PossibleLoss::is_any);
         if !is_minority && !self.may_continue_with_loss(recovery) {
             return false;
         }
         self.has_all_reports(recovery)
             && recovery.reports.iter().all(|(node, report)| {
-                let is_sure_voter = !report.doubt.lacks_blocks() && recovery.scope.is_voter(*node);
+                let is_sure_voter =
+                    !report.possible_loss.lacks_blocks() && recovery.scope.is_voter(*node);
                 end >= (report.last_term, report.last_index) || is_minority && !is_sure_voter
             })
     }
 
-    /// Whether this replica and the others whose [`Doubt`] satisfies `is_such` are a minority.
-    fn are_minority(&self, recovery: &Recovery, is_such: impl Fn(Doubt) -> bool) -> bool {
-        !self.is_reported_quorum(recovery, |report| is_such(report.doubt))
+    /// Whether this replica and the others whose [`PossibleLoss`] satisfies `is_such` are a minority.
+    fn are_minority(&self, recovery: &Recovery, is_such: impl Fn(PossibleLoss) -> bool) -> bool {
+        !self.is_reported_quorum(recovery, |report| is_such(report.possible_loss))
     }
 
     /// Whether this replica and those with a selected report are a majority.

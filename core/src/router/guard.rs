@@ -14,11 +14,11 @@ use crate::frame::client::{AppendReply, FetchReply, TransferReply, TrimReply};
 use crate::frame::code::{
     FetchOutcome, NotCommittedReason, Outcome, RefusedReason, TransferOutcome, TrimOutcome,
 };
+use crate::frame::extension::append::Conditions;
+use crate::frame::extension::{self, DENIED, Received};
 use crate::frame::greeting::Refused;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, DETAIL_SIZE_MAX, Message};
-use crate::frame::v2::append::Conditions;
-use crate::frame::v2::{self, DENIED, Received};
 use crate::frame::writer::FrameWriter;
 use crate::id::{GroupId, NodeId};
 use crate::placement::Placement;
@@ -42,7 +42,6 @@ pub struct Remote {
     pub credential: Credential,
     /// The node in its `Hello`; 0 for a client.
     claimed: NodeId,
-    reads_v2: bool,
     /// The user's [`Policy::serial`] at the first frame.
     serial: Option<u64>,
     /// The rights under which it has asked for records.
@@ -60,7 +59,6 @@ impl Remote {
         Self {
             credential,
             claimed: NodeId(0),
-            reads_v2: false,
             serial: None,
             reads: BTreeSet::new(),
             checked_at: 0,
@@ -113,7 +111,7 @@ impl Guard {
     pub fn new(tag: ClusterTag) -> Self {
         Self {
             tag,
-            topology: Arc::new(Topology::fixed(&[], &[], &Placement::SINGLE)),
+            topology: Arc::new(Topology::founding(&[], &[], &Placement::SINGLE)),
             policy: Arc::default(),
             is_revoked: false,
             update_count: 0,
@@ -127,7 +125,6 @@ impl Guard {
     }
 
     /// Takes the certificate with which this node calls the others. Call it after each update.
-    #[doc(hidden)]
     pub fn check_own(&mut self, own: Option<&Principal>) {
         self.is_revoked = own.is_some_and(|it| !self.policy.allows(it, Need::Status));
     }
@@ -159,13 +156,7 @@ impl Guard {
             _ if is_handshake => self.check_handshake(remote, received),
             Credential::Accepted(node @ Principal::Node(_)) => self.admit(node),
             Credential::Accepted(user) => {
-                return self.check_request(
-                    user,
-                    remote.reads_v2,
-                    received,
-                    &mut remote.reads,
-                    &mut remote.denial,
-                );
+                return self.check_request(user, received, &mut remote.reads, &mut remote.denial);
             }
             Credential::Plaintext | Credential::NoCertificate => {
                 self.check_handshake(remote, received)
@@ -225,11 +216,10 @@ impl Guard {
 
     /// A peer is checked at both frames of its handshake, since the topology may change in between.
     fn check_handshake(&self, remote: &mut Remote, received: &Received<'_>) -> Result<(), String> {
-        if let Received::V1(frame) = received
+        if let Received::Frame(frame) = received
             && let Ok(Message::Hello(hello)) = frame.message()
         {
             remote.claimed = NodeId(hello.node.to_native());
-            remote.reads_v2 = hello.version_max >= v2::VERSION;
         }
         let is_peer = remote.claimed != NodeId(0);
         let problem = match &remote.credential {
@@ -250,16 +240,15 @@ impl Guard {
     fn check_request(
         &self,
         user: &Principal,
-        reads_v2: bool,
         received: &Received<'_>,
         reads: &mut BTreeSet<(Right, GroupId)>,
         denial: &mut Option<String>,
     ) -> Verdict {
         let (rule, message) = match received {
             // The control thread explains its denials, and leaves the connection open.
-            Received::V2(v2::Message::Call(_)) => return Verdict::Allow,
-            Received::V2(message) => (Rule::Always(need_of_v2(message)), None),
-            Received::V1(frame) => match frame.message() {
+            Received::Extension(extension::Message::Call(_)) => return Verdict::Allow,
+            Received::Extension(message) => (Rule::Always(need_of_extension(message)), None),
+            Received::Frame(frame) => match frame.message() {
                 Ok(message @ Message::Append(_))
                     if Conditions::of(frame).is_some_and(|it| it.needs_node()) =>
                 {
@@ -281,8 +270,7 @@ impl Guard {
                     main => Need::On(right, Resource::Log, main.unwrap_or(&log.name)),
                 },
                 None => {
-                    let may_exist = group >= self.topology.next_group
-                        && self.topology.logs.contains_key(&CATALOG);
+                    let may_exist = group >= self.topology.next_group;
                     failure = if may_exist { Failure::NotKnownYet } else { Failure::UnknownLog };
                     Need::Admin
                 }
@@ -297,8 +285,7 @@ impl Guard {
             return Verdict::Allow;
         };
         *denial = matches!(failure, Failure::Denied).then(|| refusal.reason.clone());
-        let is_readable = reads_v2 || !matches!(failure, Failure::Denied);
-        let reply = message.filter(|_| is_readable).and_then(|it| self.reply(&it, failure));
+        let reply = message.and_then(|it| self.reply(&it, failure));
         reply.map_or_else(|| self.close(&refusal.to_string()), Verdict::Reply)
     }
 
@@ -413,8 +400,8 @@ fn rule_of(message: &Message<'_>) -> Rule {
     }
 }
 
-fn need_of_v2(message: &v2::Message) -> Need<'static> {
-    use v2::Message;
+fn need_of_extension(message: &extension::Message) -> Need<'static> {
+    use extension::Message;
     match message {
         Message::MembersRequest(_) | Message::MetadataRequest(_) | Message::Call(_) => Need::Status,
         Message::Expect(_)

@@ -1,6 +1,6 @@
 //! Routes client requests between the shards of one node.
 //!
-//! A version 1 client has one connection per node, and shard 0 owns it. A request for another
+//! A client may use one connection per node, which then belongs to shard 0. A request for another
 //! shard's log is copied to that shard, which serves it under a proxy connection and returns the
 //! reply. A status request goes to all shards, and their answers are merged.
 //!
@@ -15,7 +15,7 @@ use crate::frame::client::{FetchReply, Status};
 use crate::frame::code::RefusedReason;
 use crate::frame::message::Message;
 use crate::frame::status_request::Wish;
-use crate::frame::{Frame, Gate, Lane, OwnedFrame, v2};
+use crate::frame::{Frame, Gate, Lane, OwnedFrame};
 use crate::id::{ConnectionId, GroupId, Nanos, ShardId};
 use crate::limits::{SHARD_COUNT_MAX, SHARD_QUEUE_SIZE_MAX};
 use crate::placement::Placement;
@@ -117,7 +117,7 @@ impl Router {
             return None;
         };
         let shard = ShardId(hello.shard.to_native());
-        let is_valid = hello.version_max >= v2::VERSION && shard.0 < self.placement.shard_count();
+        let is_valid = shard.0 < self.placement.shard_count();
         (is_valid && shard != self.me).then_some(shard)
     }
 

@@ -2,7 +2,6 @@
 
 use super::Shard;
 use crate::frame::sum::crc32c;
-use crate::frame::v2;
 use crate::id::{ClusterId, Incarnation, Nanos, NodeId, ShardId};
 use crate::topology::{LogName, Voter};
 
@@ -36,8 +35,6 @@ pub struct Config {
 /// How a shard runs. The default is what a node uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// The newest wire version that the shard speaks.
-    pub wire_version: u8,
     /// Without short turns, every turn leaves nothing to do before the deadline.
     pub has_short_turns: bool,
     /// Whether the shard may join the messages for one connection into a batch frame. Otherwise each effect has one message.
@@ -46,7 +43,7 @@ pub struct Setup {
     pub balances_leaders: bool,
     /// Whether a new cluster needs all its founders. Any of them may know an earlier directory of this node.
     pub awaits_founders: bool,
-    /// Whether retention waits for [`Event::CatalogRead`](super::Event::CatalogRead).
+    /// Whether retention waits for [`Input::CatalogRead`](super::Input::CatalogRead).
     pub awaits_catalog: bool,
     /// The election timeout stays within these bounds, whatever is measured.
     pub election_timeouts: (Nanos, Nanos),
@@ -60,7 +57,6 @@ pub struct Setup {
 impl Default for Setup {
     fn default() -> Self {
         Self {
-            wire_version: v2::VERSION_7,
             has_short_turns: true,
             writes_batches: true,
             balances_leaders: true,
@@ -94,6 +90,3 @@ pub fn shard_tag(directory_tag: u32, shard: ShardId) -> u32 {
 pub(super) fn node_tag(config: &Config) -> u32 {
     shard_tag(directory_tag(config.cluster, config.me, config.incarnation), config.shard)
 }
-
-/// The wire version that every node and client speaks.
-pub const WIRE_VERSION: u8 = 1;

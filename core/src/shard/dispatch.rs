@@ -1,142 +1,34 @@
-//! Routes inputs and frames to the components.
+//! Routes received frames to the components.
 
+use super::Shard;
 use super::common::Slot;
-use super::effects::Effects;
-use super::input::Input;
 use super::peers::{Party, gate_of};
-use super::reader::{Origin, ReadBuffer};
+use super::reader::Origin;
 use super::replicas::decode_message;
 use super::requests::RequestKind;
 use super::transfer::Incoming;
-use super::upkeep::Need;
-use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
 use crate::frame::status_request::Wish;
 
-use crate::frame::code::NotCommittedReason;
 use crate::frame::message::Message;
-use crate::frame::v2::append::Reason;
-use crate::frame::{Frame, Lane, v2};
+use crate::frame::{Frame, Lane, extension};
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Term};
-use crate::topology::CATALOG;
 
 impl Shard {
-    /// Handles one input. `now` must not decrease.
-    pub fn step(&mut self, now: Nanos, input: Input<'_>, effects: &mut Effects) {
-        let need = match input {
-            Input::Performed => return self.cx.stages.on_performed(now),
-            Input::TurnEnd if self.is_turn_short(now) => {
-                return self.enter_for(Need::ShortTurn, now, effects, Self::on_short_turn_end);
-            }
-            _ => Need::of(&input),
-        };
-        self.enter_for(need, now, effects, |shard| shard.on_input(input));
-    }
-
-    /// Runs a handler with the caller's time and effect list, then routes its events.
-    pub(super) fn enter<T>(
-        &mut self,
-        now: Nanos,
-        effects: &mut Effects,
-        handler: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        self.enter_for(Need::Visit, now, effects, handler)
-    }
-
-    pub(super) fn enter_for<T>(
-        &mut self,
-        need: Need,
-        now: Nanos,
-        effects: &mut Effects,
-        handler: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        if need != Need::ShortTurn {
-            self.upkeep.short_until = Nanos(0);
-        }
-        let is_deferred = need != Need::Visit && self.may_defer();
-        self.replicas.groups.defer_waking(is_deferred);
-        if std::mem::replace(&mut self.cx.now, now) != now {
-            self.cx.stages.on_wake(now, self.cx.deadline);
-        }
-        std::mem::swap(&mut self.cx.effects, effects);
-        let result = handler(self);
-        self.route_events();
-        // One turn can write more than the leaving slabs hold, so the copy cannot wait for the turn's end.
-        if self.reader.copier.is_due(&self.replicas.journal.window) {
-            self.reader().copy_leaving_blocks();
-        }
-        self.replicas.groups.defer_waking(false);
-        // Only after the inputs of appends and heartbeats is the turn sure to have an end.
-        if need == Need::Visit {
-            self.cx.finish_batches();
-        }
-        std::mem::swap(&mut self.cx.effects, effects);
-        result
-    }
-
-    fn on_input(&mut self, input: Input<'_>) {
-        match input {
-            Input::Frame { connection, frame } => self.on_frame(connection, frame),
-            Input::FrameCut { connection, frame } => self.on_frame_cut(connection, frame),
-            Input::ConnectionClosed(connection) => self.peers().on_connection_closed(connection),
-            Input::StreamRefused { connection, refusal } => {
-                self.peers().on_stream_refused(connection, &refusal)
-            }
-            Input::ConnectionRefused { connection, reason, detail } => {
-                self.peers().refuse(connection, reason, detail)
-            }
-            Input::LinkRefused { peer, why } => {
-                self.peers.liveness.on_refusal(self.cx.now, peer, why)
-            }
-            Input::PeerLost(peer) => self.peers.liveness.on_connected(peer, false),
-            Input::PeerConnected(peer) => {
-                self.replication().on_peer_connected(peer);
-                self.peers().report_clock(peer, Vec::new());
-            }
-            Input::PeerRefused(peer) => self.replication().on_peer_refused(peer),
-            Input::Stored(write) => self.on_stored(write),
-            Input::PinsStored => self.peers.on_pins_stored(),
-            Input::PersistStored => {
-                self.replication.writes().marker_since = None;
-                self.storage.marker.on_stored();
-            }
-            Input::SegmentStored(_) | Input::SegmentRefused(..)
-                if bugs::is_on(Bug::CheckpointBeforeSegmentSync) => {}
-            Input::SegmentStored(write) => {
-                if !self.repair().on_rebuild_stored(write) {
-                    self.storage().on_segment_stored(write);
-                }
-            }
-            Input::SegmentRefused(write, shortage) => {
-                if !self.repair().on_rebuild_refused(write, shortage) {
-                    self.storage().on_segment_refused(write, shortage);
-                }
-            }
-            Input::Loaded { load, bytes } => self.reader().on_loaded(load, &ReadBuffer::of(bytes)),
-            Input::Date(date) => self.cx.set_date(date),
-            Input::Stop => {
-                self.shutdown = self.shutdown.max(Shutdown::Draining);
-                self.requests.stop();
-            }
-            Input::TurnEnd => self.on_turn_end(),
-            Input::Performed => {}
-        }
-    }
-
-    pub(super) fn on_v2(&mut self, connection: ConnectionId, message: &v2::Message) {
+    pub(super) fn on_extension(&mut self, connection: ConnectionId, message: &extension::Message) {
         match message {
             _ if !self.is_open() => {}
-            v2::Message::Probe(probe) => {
+            extension::Message::Probe(probe) => {
                 if let Some(from) = self.peer(connection) {
                     self.replication().on_probe(from, probe);
                 }
             }
-            v2::Message::Terms(terms) => {
+            extension::Message::Terms(terms) => {
                 if let Some(from) = self.peer(connection) {
                     self.replication().on_terms(from, terms);
                 }
             }
-            v2::Message::ClockReport(report) => {
+            extension::Message::ClockReport(report) => {
                 if let Some(from) = self.peer(connection) {
                     self.peers().on_clock_report(from, report);
                     if self.peers.is_pinned(from) {
@@ -144,41 +36,43 @@ impl Shard {
                     }
                 }
             }
-            v2::Message::IntakeLimit(limit) => {
+            extension::Message::IntakeLimit(limit) => {
                 if let Some(from) = self.peer(connection) {
                     let limit = Some(limit.bytes_per_second).filter(|it| *it > 0);
                     self.replicas.intake.set_limit(self.cx.now, from, limit);
                 }
             }
-            v2::Message::CertificateExpired(_) => {
+            extension::Message::CertificateExpired(_) => {
                 if let Some(from) = self.peer(connection) {
                     self.peers.note_expired_certificate(self.cx.now, from);
                 }
             }
-            v2::Message::FollowerTimes(times) => {
+            extension::Message::FollowerTimes(times) => {
                 if let Some(from) = self.peer(connection) {
                     self.cx.stages.on_follower_times(from, *times);
                 }
             }
-            v2::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
+            extension::Message::KeepLeader(keep) if self.peer(connection).is_some() => {
                 let group = GroupId(keep.group);
                 if self.replicas.groups.find(group).is_some() {
                     self.replication.balancer.keep(group, Term(keep.term));
                 }
             }
-            v2::Message::MetadataRequest(_)
+            extension::Message::MetadataRequest(_)
                 if self.peers.party(connection) == Some(Party::Client) =>
             {
-                self.peers().send_metadata(connection, v2::VERSION)
+                self.peers().send_metadata(connection)
             }
-            v2::Message::ClusterState(state) => self.peers().on_cluster_state(connection, *state),
-            v2::Message::MemberReport(report) => {
+            extension::Message::ClusterState(state) => {
+                self.peers().on_cluster_state(connection, *state)
+            }
+            extension::Message::MemberReport(report) => {
                 if let Some(from) = self.peer(connection).filter(|from| self.peers.is_pinned(*from))
                 {
                     self.replicas().on_member_report(from, report);
                 }
             }
-            _ => self.peers().on_handshake_v2(connection, message),
+            _ => self.peers().on_expect(connection, message),
         }
     }
 
@@ -281,15 +175,8 @@ impl Shard {
             }
             return match message {
                 Message::Append(body) => {
-                    if let Some(mut refusal) =
-                        self.requests().on_append(slot, connection, body, frame)
+                    if let Some(refusal) = self.requests().on_append(slot, connection, body, frame)
                     {
-                        if refusal.reason == Reason::StaleToken.code()
-                            && !self.peers.is_v2_client(connection)
-                        {
-                            (refusal.reason, refusal.offset) =
-                                (NotCommittedReason::Fenced.code(), 0);
-                        }
                         self.cx.reply(connection, &refusal);
                     }
                 }
@@ -325,15 +212,9 @@ impl Shard {
         group: GroupId,
         request: u64,
     ) -> Option<Slot> {
-        if group == CATALOG && !self.peers.is_v2_client(connection) {
-            self.requests().reply_absent(connection, kind, request, None);
-            return None;
-        }
         let slot = self.replicas.groups.find(group);
         if slot.is_none() {
-            // Shard 0 forwards a request only for a log that it knows.
-            let follows_catalog = self.peers.is_v2_client(connection) || self.cx.config.shard.0 > 0;
-            let redirect = self.requests().redirect(group, request, follows_catalog);
+            let redirect = self.requests().redirect(group, request);
             self.requests().reply_absent(connection, kind, request, redirect);
         }
         slot

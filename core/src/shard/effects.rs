@@ -1,14 +1,20 @@
-//! The I/O that a shard requests. Effects may run at once and in any order: anything that must wait
+//! The outputs of a shard: I/O, and work or news for its host. Effects may run at once and in any order: anything that must wait
 //! for a write stays inside the shard until then.
 
 use bytes::Bytes;
 
+use super::{ColdRead, DeferredReply, FileCheck, Share, Slab};
 use crate::InlineVec;
+use crate::archive::{ImportError, Imported};
+use crate::clocks::Clocks;
 use crate::frame::Lane;
 use crate::frame::client::FetchReply;
+use crate::id::Term;
 use crate::id::{ConnectionId, GroupId, NodeId};
 use crate::log::Store;
+use crate::log::block::expand::Expansion;
 use crate::log::recovery::DiskFault;
+use crate::topology::Report;
 
 /// Identifies a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +62,7 @@ impl Outgoing {
     }
 }
 
-/// An I/O request.
+/// What a shard asks of its host.
 #[derive(Debug)]
 pub enum Effect {
     /// Send to a peer on a lane; dropped if the link is down (Raft sends again).
@@ -110,7 +116,7 @@ pub enum Effect {
     },
     /// Write to a segment's replacement file, which a write at position 0 recreates. It is reported
     /// like a segment write, but need not be durable.
-    SegmentMend {
+    SegmentRebuild {
         /// Reported when written.
         write: SegmentWriteId,
         /// The log's group.
@@ -162,6 +168,32 @@ pub enum Effect {
         /// Bytes wanted.
         size: usize,
     },
+    /// Run the expansion that a fetch waits for.
+    Expand(DeferredReply, Box<Expansion>),
+    /// Read the archived blocks that a fetch waits for.
+    ColdRead(Box<ColdRead>),
+    /// The result of an [`super::Input::Import`]. Each has one, in order.
+    Imported(Result<Imported, ImportError>),
+    /// Allocate a slab of this size and its pages, on another thread.
+    AllocateSlab(usize),
+    /// Return this slab's pages to the kernel, on another thread.
+    FreeSlab(Slab),
+    /// Make a journal file a shared file.
+    Share(Share),
+    /// Check and repair the files that only a start reads.
+    CheckFiles(Box<FileCheck>),
+    /// Pass this on to the catalog.
+    Report(Report),
+    /// Tell the operator why this peer refuses links.
+    Refused(NodeId, String),
+    /// This node has lost its history, and the shard has stopped serving. Stop the node permanently.
+    Exclude(String),
+    /// An accepted loss is about to cut a replica. Keep a copy of the node's state.
+    SetAside,
+    /// The readings of the peers' clocks, about once a second.
+    Clocks(Box<Clocks>),
+    /// This node has gained (true) or lost the leadership of a log. A turn reports only its last change.
+    Leadership(GroupId, Term, bool),
 }
 
 /// The effects of a turn. The caller drains the list after every `TurnEnd`.

@@ -5,7 +5,7 @@ use super::peers::PeerEvent;
 use super::reader::{Purpose, RawPurpose, ReadEvent};
 use super::replicas::RaftEvent;
 use super::storage::{Storage, StorageEvent};
-use super::{Request, Shard};
+use super::{Effect, Shard};
 use crate::topology::Report;
 
 impl Shard {
@@ -54,7 +54,7 @@ impl Shard {
             }
             RaftEvent::Settled(settled) => {
                 let report = Report::Settled(self.replicas.groups[slot].id(), settled);
-                self.cx.ask(Request::Report(report));
+                self.cx.effects.push(Effect::Report(report));
             }
             RaftEvent::Truncated => self.requests.on_truncated(slot),
             RaftEvent::Committed { index, term } => {

@@ -9,7 +9,6 @@ use crate::raft::{Raft, Timeouts};
 
 impl Shard {
     /// Moves the result of a fetch's read to where a node would have read it.
-    #[doc(hidden)]
     pub fn place_read(&mut self, load: super::LoadId, bytes: bytes::Bytes) -> bytes::Bytes {
         let is_wanted = self.reader.is_cached(load, &self.replicas) && !bytes.is_empty();
         let Some(mut memory) = is_wanted.then(|| self.read_memory(bytes.len())).flatten() else {
@@ -19,7 +18,6 @@ impl Shard {
         memory.freeze()
     }
 
-    #[doc(hidden)]
     pub fn rafts(&self) -> impl Iterator<Item = &Raft> + Clone {
         self.replicas.groups.iter().map(|group| group.raft())
     }
@@ -114,7 +112,6 @@ impl Shard {
     }
 
     /// How often a group's timer and sleep have been planned.
-    #[doc(hidden)]
     #[must_use]
     pub fn review_count(&self) -> u64 {
         self.replicas.groups.review_count

@@ -11,15 +11,14 @@ use std::sync::Arc;
 
 use super::common::Slot;
 use super::replicas::{Group, SegmentMap, Stopped, configuration_of};
-use super::{Effect, Request, Shard};
+use super::{Effect, Shard};
 use crate::id::{GroupId, Index};
-use crate::limits::producer_count_max;
 use crate::log::producers::Producers;
 use crate::log::recovery::GroupRecovered;
 use crate::log::trims::Trims;
 use crate::log::{Base, Tail};
 use crate::raft::{self, BlockId, Raft, StoredReplica};
-use crate::topology::{CATALOG, Log, Report};
+use crate::topology::{Log, Report};
 
 #[derive(Debug, Default)]
 pub(super) struct Lifecycle {
@@ -32,20 +31,6 @@ pub(super) struct Lifecycle {
     is_reported: bool,
     /// File deletions that a crash may have interrupted have been repeated.
     is_swept: bool,
-    /// A log's producer capacity until the cluster is upgraded.
-    producer_count_max: usize,
-}
-
-impl Lifecycle {
-    /// `groups` are the logs held at startup.
-    pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> Self {
-        Self {
-            producer_count_max: producer_count_max(
-                groups.filter(|group| *group != CATALOG).count(),
-            ),
-            ..Self::default()
-        }
-    }
 }
 
 impl Shard {
@@ -67,10 +52,11 @@ impl Shard {
                 _ => {}
             }
         }
-        if topology.has_catalog() {
+        // Only the catalog can tell that a replica is no longer wanted.
+        if topology.is_founded() {
             for slot in self.replicas.groups.slots() {
                 let group = self.replicas.groups.without_waking(slot);
-                group.on_catalog_started(self.cx.shape.producer_count_max());
+                group.resize_producers(self.cx.shape.producer_count_max());
                 if topology.is_deleted(group.id()) || !group.log().holders.contains(&me) {
                     self.retire(slot);
                 }
@@ -133,7 +119,7 @@ impl Shard {
         if self.lifecycle.deleting.is_empty() {
             self.lifecycle.is_reported = true;
             let report = Report::Applied(self.cx.topology.revision);
-            self.cx.ask(Request::Report(report));
+            self.cx.effects.push(Effect::Report(report));
         }
     }
 
@@ -163,7 +149,7 @@ impl Shard {
     pub(super) fn add_empty_replica(&mut self, id: GroupId, log: &Arc<Log>) -> Slot {
         let empty = GroupRecovered {
             hard: self.replicas.journal.hard_state(id),
-            doubt: self.replicas.journal.doubt(id),
+            possible_loss: self.replicas.journal.possible_loss(id),
             checkpoint: None,
             tail: Tail::new(Base::default()),
             commit: Index(0),
@@ -187,7 +173,9 @@ impl Shard {
         segments: SegmentMap,
     ) -> Slot {
         let now = self.cx.now;
-        let GroupRecovered { tail, commit, mut producers, trims, pieces, hard, doubt, .. } = found;
+        let GroupRecovered {
+            tail, commit, mut producers, trims, pieces, hard, possible_loss, ..
+        } = found;
         let config = raft::Config {
             group: id,
             me: self.cx.config.me,
@@ -197,32 +185,23 @@ impl Shard {
         };
         let tombstone = self.replicas.journal.tombstone(id);
         // Replies to an earlier process or an earlier replica must not count.
-        let doubt_number = 2 * self.replicas.journal.life() + tombstone.map_or(0, |it| it.lsn.0);
-        let has_catalog = self.cx.topology.has_catalog() || producers.latest().is_extended();
-        match has_catalog {
-            true => producers.extend(self.cx.shape.producer_count_max()),
-            false => producers.limit(self.lifecycle.producer_count_max),
-        }
-        let raft = if has_catalog || log.is_forced || !log.founders.contains(&config.me) {
-            let base = tail.base().index;
-            let mut configurations = vec![configuration_of(log, &producers, base)];
-            configurations.extend(producers.configurations_after(base));
-            let removed_at = tombstone.map(|it| BlockId { index: it.index, term: it.term });
-            let stored = StoredReplica {
-                hard,
-                tail,
-                commit,
-                configurations,
-                removed_at,
-                doubt,
-                doubt_number,
-            };
-            Raft::open(now, &config, stored)
-        } else if doubt.is_any() {
-            Raft::doubting(now, config, hard, tail, commit, doubt, doubt_number)
-        } else {
-            Raft::new(now, config, hard, tail, commit)
+        let recovery_number =
+            2 * self.replicas.journal.generation() + tombstone.map_or(0, |it| it.lsn.0);
+        producers.extend(self.cx.shape.producer_count_max());
+        let base = tail.base().index;
+        let mut configurations = vec![configuration_of(log, &producers, base)];
+        configurations.extend(producers.configurations_after(base));
+        let removed_at = tombstone.map(|it| BlockId { index: it.index, term: it.term });
+        let stored = StoredReplica {
+            hard,
+            tail,
+            commit,
+            configurations,
+            removed_at,
+            possible_loss,
+            recovery_number,
         };
+        let raft = Raft::open(now, &config, stored);
         let mut group = Group::new(id, Arc::clone(log), raft, producers, trims, segments);
         if self.peers().is_marked_diverged(id) {
             group.on_diverged(Stopped::Minority);

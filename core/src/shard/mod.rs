@@ -1,8 +1,7 @@
 //! A shard: the journal, Raft groups and connections of one thread, without any I/O.
 //!
 //! [`Shard::step`] takes an [`Input`] and appends [`Effect`]s. A reply that depends on a write is held
-//! until that write and all earlier ones are durable. Those two types are released and cannot grow, so
-//! later features add an `Event` or a `Request`.
+//! until that write and all earlier ones are durable.
 //!
 //! | component | job | depends on |
 //! | --- | --- | --- |
@@ -27,18 +26,15 @@ mod config;
 mod dispatch;
 mod effects;
 mod events;
-mod host;
 mod input;
 #[cfg(feature = "sim")]
 mod inspect;
 mod lifecycle;
-#[doc(hidden)]
 pub mod observe;
 mod open;
 mod peers;
 mod query;
 mod reader;
-#[doc(hidden)]
 pub mod readiness;
 mod repair;
 mod replicas;
@@ -47,37 +43,29 @@ mod requests;
 mod shape;
 mod sleep;
 mod status;
+mod step;
 mod storage;
 mod transfer;
 mod turn;
 mod upkeep;
 
-#[doc(hidden)]
 pub use crate::log::cache::Slab;
 #[doc(inline)]
 pub use crate::topology::{LogName, Retention, Voter};
-pub use config::{Config, WIRE_VERSION, directory_tag};
-#[doc(hidden)]
+pub use config::{Config, directory_tag};
 pub use config::{Setup, shard_tag};
 pub use effects::{Effect, Effects, LoadId, Outgoing, Read, SegmentWriteId, Source};
-#[doc(hidden)]
-pub use host::{Event, Request};
 pub use input::{Input, Shortage};
 pub use open::OpenError;
-#[doc(hidden)]
 pub use query::Query;
-#[doc(hidden)]
 pub use reader::{ReadBuffer, SpanPart};
-#[doc(hidden)]
 pub use repair::{FileCheck, FileReport, Occasion};
-#[doc(hidden)]
 pub use requests::{ColdRead, ColdResult, DeferredReply};
 pub use shape::Shape;
 pub(crate) use status::limit_alarms;
-#[doc(hidden)]
 pub use storage::Share;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::frame::client::FetchReply;
 use crate::frame::message::Body;
@@ -159,24 +147,21 @@ impl Shard {
         self.peers().greeting(peer, lane)
     }
 
-    /// Frames without an effect that fill a packet of any size. It is empty below feature level 4.
+    /// Frames without an effect that fill a packet of any size.
     ///
     /// They go over a peer's lanes once one has timed out. A route that drops only large packets then also stops
     /// the heartbeats, and so counts as a broken link.
-    #[doc(hidden)]
     pub fn padding(&mut self) -> Bytes {
         const JUMBO_PACKET_SIZE: usize = 9_216;
         let frame = self.peers().state_frame();
-        frame.repeat(JUMBO_PACKET_SIZE.div_ceil(frame.len().max(1))).into()
+        frame.repeat(JUMBO_PACKET_SIZE.div_ceil(frame.len())).into()
     }
 
     /// The range in which an operator may bound the election timeout.
-    #[doc(hidden)]
     pub const ELECTION_TIMEOUTS: (Nanos, Nanos) = (peers::ELECTION_MIN, peers::ELECTION_MAX);
 
     /// How many of `left` bytes the host writes now in the background; `None` if it must wait. Zeros for
     /// [`Query::slot_to_fill`] must keep up with the journal, as must overdue copies out of shared files.
-    #[doc(hidden)]
     pub fn pace_write(&mut self, left: u64, keeps_up: bool) -> Option<u64> {
         let (pace, shape) = (&mut self.cx.pace, &self.cx.shape);
         let rate = match keeps_up {
@@ -189,6 +174,11 @@ impl Shard {
             pace.on_write(size, rate.saturating_mul(1 + u64::from(keeps_up)));
             size
         })
+    }
+
+    /// The cache's memory for a disk read of `size` bytes, if it has room. Only reads for fetches belong there.
+    pub fn read_memory(&mut self, size: usize) -> Option<BytesMut> {
+        self.replicas.journal.cache.read_memory(size)
     }
 
     /// The frame kinds that an accepted connection may send; `None` if it was refused.
@@ -212,7 +202,7 @@ impl Shard {
     }
 
     /// The corrupt segments that are not rebuilt yet, in no particular order.
-    pub fn wounded_segments(&self) -> impl Iterator<Item = (GroupId, u32)> + '_ {
+    pub fn corrupt_segments(&self) -> impl Iterator<Item = (GroupId, u32)> + '_ {
         let segments = self.repair.corrupt_segments();
         segments.map(|(slot, number)| (self.replicas.groups[slot].id(), number))
     }

@@ -114,7 +114,6 @@ pub struct ReplicaCounts {
 
 impl Shard {
     /// Takes one pass over the replicas.
-    #[doc(hidden)]
     pub fn observe(&mut self, now: Nanos, effects: &mut Effects) -> Observation {
         self.enter(now, effects, Self::observation)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::common::Context;
-use super::config::{Config, Setup, WIRE_VERSION, node_tag};
+use super::config::{Config, Setup, node_tag};
 use super::effects::{MISSING, Read, Source};
 use super::lifecycle::Lifecycle;
 use super::peers::{Handshake, Identities, PeersState};
@@ -21,7 +21,7 @@ use super::storage::{DurableMarker, HeadForeign, Heads, StorageState};
 use super::transfer::TransferState;
 use super::{Shard, Shutdown};
 use crate::bugs::{self, Bug};
-use crate::id::{GroupId, Index, Lsn, Nanos, ShardId};
+use crate::id::{GroupId, Index, Lsn, Nanos};
 use crate::log::arena::Arenas;
 use crate::log::journal::Journal;
 use crate::log::persist::{PERSIST_FILE_SIZE, PersistRecord};
@@ -72,35 +72,12 @@ impl fmt::Display for OpenError {
 impl std::error::Error for OpenError {}
 
 impl Shard {
-    /// Opens the only shard of a node, with wire version 1. The journal must have been created with
-    /// `shape.ring`.
+    /// Opens shard `config.shard` of a node, with the nodes and logs of a topology. `placement` and the lists
+    /// in `config` are only the cluster's founding data. The journal must have been created with `shape.ring`.
     ///
     /// # Errors
     /// If the data on disk cannot be used.
     pub fn open(
-        now: Nanos,
-        config: Config,
-        shape: Shape,
-        read: &mut Read<'_>,
-    ) -> Result<Self, OpenError> {
-        let config = Config { shard: ShardId(0), ..config };
-        let placement = &Placement::SINGLE;
-        let topology = Arc::new(Topology::fixed(&config.voters, &config.logs, placement));
-        let setup = Setup {
-            wire_version: WIRE_VERSION,
-            has_short_turns: false,
-            writes_batches: false,
-            awaits_catalog: false,
-            shared_percent_min: None,
-            ..Setup::default()
-        };
-        Self::open_in(now, config, placement, topology, shape, setup, read)
-    }
-
-    /// Opens shard `config.shard` of a node, with the nodes and logs of a topology. `placement` and the lists
-    /// in `config` are only the cluster's founding data.
-    #[doc(hidden)]
-    pub fn open_in(
         now: Nanos,
         mut config: Config,
         placement: &Placement,
@@ -109,7 +86,7 @@ impl Shard {
         setup: Setup,
         read: &mut Read<'_>,
     ) -> Result<Self, OpenError> {
-        let handshake = Handshake::new(&config, placement, setup.wire_version);
+        let handshake = Handshake::new(&config, placement);
         let balancer = Balancer::new(now, config.me, config.shard);
         let is_own = |group: GroupId| placement.shard_of(group) == config.shard;
         config.logs.retain(|log| is_own(log.group));
@@ -130,10 +107,8 @@ impl Shard {
         if let Some(lost) = lost(&topology, &shape, &recovered) {
             return Err(OpenError::Journal(lost));
         }
-        let Recovered { mut journal, mut groups, doubt, findings, .. } = recovered;
-        if let Some((&group, _)) = groups.range(topology.next_group..).next()
-            && topology.logs.contains_key(&CATALOG)
-        {
+        let Recovered { mut journal, mut groups, possible_loss, findings, .. } = recovered;
+        if let Some((&group, _)) = groups.range(topology.next_group..).next() {
             // The topology is older than the journal, whose newer logs would be overwritten.
             return Err(OpenError::Journal(RecoveryError::Contradiction {
                 group,
@@ -143,19 +118,20 @@ impl Shard {
         for (group, log) in topology.logs.iter().filter(|(_, log)| log.shard == config.shard) {
             // A log that has moved may have left a tombstone here.
             let may_be_lost = log.holders.contains(&config.me) || log.epoch > 0;
-            if doubt.is_any() && may_be_lost && !journal.has_group(*group) {
-                journal.doubt(*group, doubt);
+            if possible_loss.is_any() && may_be_lost && !journal.has_group(*group) {
+                journal.possible_loss(*group, possible_loss);
             }
         }
+        let has_served = groups.values().any(|group| group.tail.last_index() > Index(0));
         let pins = read_pins(identity.node_tag, &config, read)?;
         // A generation is never reused, even if the journal has lost its last one.
-        journal.raise_life(pins.first().life());
-        let start = Start { life: journal.life() + 1, number: config.start };
+        journal.raise_generation(pins.first().generation());
+        let start = Start { generation: journal.generation() + 1, number: config.start };
 
         let cluster_identity = topology.identity;
         let identities = Identities::open(pins, start, journal.head());
         let marker = DurableMarker::open(now, record, identity.node_tag);
-        let generation = journal.life();
+        let generation = journal.generation();
         let mut journal =
             Journal::open_in(journal, Arenas::new(shape.arena_size, shape.arena_count));
         journal.cache.set_limit(shape.read_cache_size_min());
@@ -164,7 +140,7 @@ impl Shard {
             journal.prioritize(CATALOG);
         }
         let mut shard = Self {
-            lifecycle: Lifecycle::new(held.iter().copied()),
+            lifecycle: Lifecycle::default(),
             cx: Context::new(now, config, Arc::clone(&topology), shape),
             replicas: ReplicasState::new(now, journal, Quiescence::new(now, generation)),
             peers: PeersState::new(now, handshake, identities, cluster_identity),
@@ -179,8 +155,8 @@ impl Shard {
             gathers_until: None,
             upkeep: Default::default(),
         };
-        // A cluster is new until its catalog has an entry. One that already serves needs only a majority.
-        let is_new = topology.logs.contains_key(&CATALOG) && !topology.has_catalog();
+        // A cluster that has served needs only a majority, even if it has no catalog yet.
+        let is_new = !topology.is_founded() && !has_served;
         if setup.awaits_founders && is_new {
             shard.peers.awaited_founders = shard.cx.config.voters.iter().map(|it| it.id).collect();
         }
@@ -194,7 +170,7 @@ impl Shard {
                 None => _ = shard.add_empty_replica(group, &topology.logs[&group]),
             }
         }
-        for (group, found) in groups.into_iter().filter(|_| topology.has_catalog()) {
+        for (group, found) in groups.into_iter().filter(|_| topology.is_founded()) {
             shard.open_for_deletion(group, found);
         }
         shard.apply(setup);
@@ -277,7 +253,8 @@ impl Shard {
 /// The error for lost acknowledged data, if no other node could restore it.
 fn lost(topology: &Topology, shape: &Shape, recovered: &Recovered) -> Option<RecoveryError> {
     let mut groups = recovered.groups.values();
-    let is_sure = !recovered.doubt.is_any() && groups.all(|group| !group.doubt.is_any());
+    let is_sure =
+        !recovered.possible_loss.is_any() && groups.all(|group| !group.possible_loss.is_any());
     let is_accepted = |log: &Arc<Log>| log.is_forced && log.settled.epoch < log.epoch;
     if topology.nodes.len() > 1 || is_sure || topology.logs.values().any(is_accepted) {
         return None;

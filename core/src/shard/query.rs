@@ -5,7 +5,7 @@ use super::common::ReadCacheUsage;
 use super::observe::{Election, Timings};
 use super::{Shard, storage};
 use crate::archive::Tier;
-use crate::frame::v2::ClusterState;
+use crate::frame::extension::ClusterState;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::arena::Region;
 use crate::topology::{ReplicaEnd, ReplicaSummary};
@@ -14,7 +14,6 @@ use crate::topology::{ReplicaEnd, ReplicaSummary};
 pub struct Query<'a>(&'a Shard);
 
 impl Shard {
-    #[doc(hidden)]
     pub fn query(&self) -> Query<'_> {
         Query(self)
     }
@@ -58,9 +57,9 @@ impl<'a> Query<'a> {
         is_cached.then(|| self.0.replicas.journal.cache.read_capacity())
     }
 
-    /// The number of logs on this shard; 0 while the cluster still writes the formats of 0.1.0.
-    pub fn upgraded_log_count(self) -> usize {
-        self.0.replicas.groups.len() * usize::from(self.0.cx.topology.has_catalog())
+    /// The number of logs on this shard.
+    pub fn log_count(self) -> usize {
+        self.0.replicas.groups.len()
     }
 
     /// The slot that the journal enters next, once it is clear that the open file will not be shared. If
@@ -80,7 +79,7 @@ impl<'a> Query<'a> {
         self.0.peers.nodes()
     }
 
-    /// What the shard knows from its topology, its peers and [`Event::Learn`](super::Event::Learn).
+    /// What the shard knows from its topology, its peers and [`Input::Learn`](super::Input::Learn).
     #[inline]
     pub fn cluster_state(self) -> ClusterState {
         self.0.peers.cluster_state()
@@ -146,7 +145,7 @@ impl<'a> Query<'a> {
                     + group.tail().size_between(group.segmented(), group.raft().last()),
                 commit: group.raft().commit(),
                 is_leader: group.raft().is_leader(),
-                is_healthy: !group.is_stopped() && !group.raft().doubt().is_any(),
+                is_healthy: !group.is_stopped() && !group.raft().possible_loss().is_any(),
                 stalls,
                 end: group.raft().leader().is_none().then(|| ReplicaEnd {
                     term: group.tail().last_term(),

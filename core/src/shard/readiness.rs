@@ -4,6 +4,7 @@ use super::observe::{Observation, ReplicaCounts};
 use crate::fitness::{Duty, judge};
 use crate::frame::code::ReplicaState;
 use crate::id::NodeId;
+use crate::topology::AWAITS_LEVEL;
 
 /// One line for each reason why the node is not ready for the duty.
 pub fn obstacles<'a>(
@@ -14,6 +15,9 @@ pub fn obstacles<'a>(
     let shards = || shards.clone();
     if shards().any(|shard| !shard.topology.nodes.contains_key(&me)) {
         return vec!["this node is not a member of the cluster".to_owned()];
+    }
+    if shards().any(|shard| !shard.topology.takes_writes()) {
+        return vec![AWAITS_LEVEL.to_owned()];
     }
     // A broken link may be the other end's fault.
     let own = shards().flat_map(|it| &it.obstacles);

@@ -92,7 +92,6 @@ impl Shape {
     }
 
     /// The size at which a log's segment is closed. Its segments hold `stored` bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_size(&self, log: &Log, stored: u64) -> u64 {
         match self.small_segment_size(log) {
@@ -181,7 +180,6 @@ impl Shape {
     }
 
     /// The smallest read cache that leaves room to read ahead for a few readers: 16 MiB on a node.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_cache_size_min(&self) -> usize {
         16 << self.segment_read_size.ilog2()

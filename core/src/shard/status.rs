@@ -10,7 +10,7 @@ use crate::frame::code::ReplicaState;
 use crate::frame::status_request::Wish;
 use crate::id::{Index, Nanos, NodeId};
 use crate::raft::{ProgressState, Role};
-use crate::topology::CATALOG;
+use crate::topology::{AWAITS_LEVEL, CATALOG};
 
 /// The status must fit in one frame, and a failed disk can raise an alarm for every log.
 const ALARM_COUNT_MAX: usize = 256;
@@ -121,6 +121,13 @@ impl Shard {
         self.repair().corruption_alarms(&mut alarms);
         self.replication().disk_alarms(&mut alarms);
         self.peers().peer_alarms(&mut alarms);
+        // The alarm about missing founders says more.
+        if !self.cx.topology.takes_writes()
+            && self.cx.config.shard.0 == 0
+            && self.peers.awaited_founders.is_empty()
+        {
+            alarms.push(AWAITS_LEVEL.to_owned());
+        }
         alarms.extend(self.peers().clock_alarm());
         alarms
     }
@@ -180,7 +187,7 @@ pub(super) fn replica_state(group: &Group) -> ReplicaState {
         _ if group.is_stopped() => ReplicaState::Diverged,
         Role::Leader => ReplicaState::Leader,
         Role::Candidate | Role::PreCandidate => ReplicaState::Candidate,
-        Role::Follower if group.raft().doubt().is_any() => ReplicaState::Unsure,
+        Role::Follower if group.raft().possible_loss().is_any() => ReplicaState::Unsure,
         Role::Follower => ReplicaState::Follower,
     }
 }

@@ -6,7 +6,7 @@ use super::replicas::{Group, Replicas};
 use super::storage::Storage;
 use super::{Shard, Shutdown};
 use crate::frame::Lane;
-use crate::frame::v2::Message;
+use crate::frame::extension::Message;
 use crate::id::Nanos;
 use crate::log::journal::WriteId;
 
@@ -33,8 +33,8 @@ impl Shard {
         }
         self.storage.marker.on_durable(now, durable);
         if let Some((times, leaders)) = self.cx.stages.on_durable(now, durable) {
-            let frame = self.cx.encoder.frame_v2(&Message::FollowerTimes(times));
-            for leader in leaders.into_iter().filter(|it| self.peers.speaks_v5(*it)) {
+            let frame = self.cx.encoder.extension_frame(&Message::FollowerTimes(times));
+            for leader in leaders {
                 self.cx.send(leader, Lane::Control, frame.clone());
             }
         }
@@ -78,7 +78,21 @@ impl Shard {
             self.transfer.rooms.on_handed_over();
         }
         self.cx.stages.on_turn_end();
+        self.report_news();
         self.end_activity()
+    }
+
+    /// Tells the host the state at the turn's end, however often it has changed.
+    #[inline]
+    fn report_news(&mut self) {
+        if std::mem::take(&mut self.peers.has_clock_news) {
+            self.cx.effects.push(Effect::Clocks(Box::new(self.cx.clocks.clone())));
+        }
+        while !self.replicas.leadership.is_empty()
+            && let Some((group, (term, is_leader))) = self.replicas.leadership.pop_first()
+        {
+            self.cx.effects.push(Effect::Leadership(group, term, is_leader));
+        }
     }
 
     /// Timers fire only here, after all inputs, so a late loop does not take its own delay for a
@@ -111,9 +125,10 @@ impl Shard {
         }
         self.seal_and_send();
         self.requests().serve_queue();
-        self.reader().end_turn();
+        self.reader().advance_read_ahead();
         self.route_events();
         let has_woken = self.finish_turn();
+        self.reader().resize_cache();
         let deadline = self.next_deadline();
         let has_work = has_woken || self.transfer.rooms.has_turn();
         self.plan_upkeep(if has_work { now } else { deadline });

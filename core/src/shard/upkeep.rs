@@ -6,7 +6,7 @@
 
 use super::input::Input;
 use super::{Shard, Shutdown};
-use crate::frame::Kind;
+use crate::frame::{Kind, extension};
 use crate::id::{Lsn, Nanos};
 use crate::limits::SECTOR_SIZE;
 
@@ -39,7 +39,19 @@ pub(super) enum Need {
 impl Need {
     pub(super) fn of(input: &Input<'_>) -> Self {
         match input {
-            Input::Stored(_) => Self::ShortTurn,
+            Input::Stored(_)
+            | Input::Message(_, extension::Message::FollowerTimes(_))
+            | Input::ReadCacheSize(_)
+            | Input::Slab(_)
+            | Input::CannotShare
+            | Input::SlowFrame
+            | Input::Time(..)
+            | Input::LinkRoom(..)
+            | Input::SharedUsage(_)
+            | Input::Expanded(..)
+            | Input::OutsiderAlarms(_)
+            | Input::CertificateAlarm(_)
+            | Input::ArchiveAlarms(_) => Self::ShortTurn,
             Input::Frame { frame, .. } => match frame.kind() {
                 Kind::Append | Kind::AppendEntries | Kind::AppendEntriesAck => Self::ShortTurn,
                 Kind::Heartbeat | Kind::HeartbeatAck => Self::FullTurn,
@@ -52,7 +64,6 @@ impl Need {
 
 impl Shard {
     /// Whether the turn would be short, if it ended now.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_turn_short(&self, now: Nanos) -> bool {
         now < self.upkeep.short_until

@@ -242,13 +242,7 @@ impl Experiment {
     /// Starts a fully connected cluster with the case's leader.
     fn new(case: &Case) -> Self {
         let count = case.graph.node_count;
-        let plan = Plan {
-            node_count: count,
-            client_count: count,
-            latency: LATENCY,
-            seed: 1,
-            has_tokens: false,
-        };
+        let plan = Plan { node_count: count, client_count: count, latency: LATENCY, seed: 1 };
         let mut cluster = Cluster::new(&plan, None);
         (0..count).for_each(|node| cluster.add_client(Some(node)));
         if case.leader != 0 {

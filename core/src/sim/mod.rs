@@ -37,7 +37,6 @@ pub use plan::swarm::{Choice, Fault, Swarm};
 pub use report::failure::Failure;
 pub use report::marks::Marks;
 pub use report::trace::{Lane, Record, Sink, Standing};
-#[doc(hidden)]
 pub use {plan::shrink::shrink_sharded, world::sharded::run_sharded};
 
 use check::liveness::RecoveryTimer;
@@ -479,7 +478,7 @@ fn describe_cluster(world: &World<'_>, phase: Phase) -> String {
                 text += &format!(
                     " in {}, {:?}, {:?}, moving to {:?}",
                     log.name,
-                    raft.doubt(),
+                    raft.possible_loss(),
                     raft.configuration(),
                     log.voters
                 );

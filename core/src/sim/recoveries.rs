@@ -156,7 +156,7 @@ fn run_outsiders(seed: u64) -> World {
 impl World {
     fn new(seed: u64) -> Self {
         let voters = Vec::from_iter((0..NODE_COUNT).map(voter));
-        let mut head = Catalog::founding(Topology::fixed(&voters, &[], &Placement::SINGLE));
+        let mut head = Catalog::founding(Topology::founding(&voters, &[], &Placement::SINGLE));
         head.enable();
         let first = head.entry(0, UnixSeconds(0), head.found(head.topology()));
         head.apply(first).expect("the first entry applies");

@@ -65,7 +65,7 @@ impl Run {
         bytes.truncate(32 + self.random.below(bytes.len() as u64 - 32) as usize);
         let mut assembler = assemble(bytes.into());
         assembler.set_gate(Gate::Hello);
-        assert!(assembler.next().is_err(), "no frame is buffered before the handshake");
+        assert!(assembler.next_frame().is_err(), "no frame is buffered before the handshake");
     }
 
     /// A small number, or one beyond the range of terms and indexes.

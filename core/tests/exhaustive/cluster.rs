@@ -281,7 +281,7 @@ impl Cluster {
             disk.term > promised.term
                 || disk == promised
                 || promised.vote.is_none()
-                || node.disk.doubt.vote
+                || node.disk.possible_loss.vote
                 || is_barred
         };
         let is_reported =

@@ -1,7 +1,7 @@
 //! A node's durable state, and the disk faults that can damage it.
 
 use ringwood_core::id::{Index, Lsn};
-use ringwood_core::log::{Base, Doubt, HardState, Tail};
+use ringwood_core::log::{Base, HardState, PossibleLoss, Tail};
 
 use super::wire::Block;
 
@@ -21,7 +21,7 @@ pub(crate) struct Disk {
     /// The blocks, from index 1.
     pub(crate) log: Vec<Block>,
     /// Which of `hard` and `log` may have lost data.
-    pub(crate) doubt: Doubt,
+    pub(crate) possible_loss: PossibleLoss,
     /// Membership changes are enabled.
     pub(crate) can_change: bool,
     /// How often the node has started unsure. Gives each start's report requests new numbers.
@@ -32,7 +32,7 @@ impl Disk {
     pub(super) fn take(&mut self, item: Item) {
         match item {
             Item::Hard(hard) => self.hard = hard,
-            Item::Doubt(doubt) => self.doubt = doubt,
+            Item::PossibleLoss(possible_loss) => self.possible_loss = possible_loss,
             Item::Block(index, block) => {
                 self.log.truncate(index.0 as usize - 1);
                 assert_eq!(self.log.len() as u64, index.0 - 1, "the journal has no gap");
@@ -53,6 +53,6 @@ impl Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Item {
     Hard(HardState),
-    Doubt(Doubt),
+    PossibleLoss(PossibleLoss),
     Block(Index, Block),
 }

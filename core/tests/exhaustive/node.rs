@@ -129,7 +129,7 @@ impl Node {
             Input::Damage { loss: Loss::Block } => !self.disk.log.is_empty(),
             Input::Damage { loss: Loss::Vote } => true,
             Input::Change { .. } => leads,
-            Input::Ask | Input::AcceptLoss => self.raft.doubt().is_any(),
+            Input::Ask | Input::AcceptLoss => self.raft.possible_loss().is_any(),
             Input::Election | Input::Silence => !leads,
             Input::Resend | Input::QuorumSilent | Input::HandoverOver | Input::Beat => leads,
             Input::Propose => self.raft.can_propose().is_ok(),
@@ -155,7 +155,7 @@ impl Node {
         let hard = |hard: HardState| HardState { vote: hard.vote.map(name), ..hard };
         let item = |item: &Item| match *item {
             Item::Hard(state) => Item::Hard(hard(state)),
-            other @ (Item::Block(..) | Item::Doubt(_)) => other,
+            other @ (Item::Block(..) | Item::PossibleLoss(_)) => other,
         };
         let runs = self.runs.iter();
         let held = self.held.iter();
@@ -188,7 +188,7 @@ impl fmt::Debug for Node {
             self.disk.log,
             self.runs.len(),
             self.held.len(),
-            raft.doubt(),
+            raft.possible_loss(),
         )
     }
 }
@@ -204,24 +204,18 @@ pub(super) fn raft(id: NodeId, disk: &Disk) -> Raft {
     };
     let (hard, tail) = (disk.hard, disk.tail());
     let commit = tail.base().index;
-    let mut raft = match disk.doubt.is_any() {
-        _ if disk.can_change => {
-            let mut configurations = vec![payload::founding(&config.voters)];
-            configurations.extend(tail.entries().filter_map(payload::configuration_of));
-            let stored = StoredReplica {
-                hard,
-                tail,
-                commit,
-                configurations,
-                removed_at: None,
-                doubt: disk.doubt,
-                doubt_number: disk.start_count,
-            };
-            Raft::open(NOW, &config, stored)
-        }
-        true => Raft::doubting(NOW, config, hard, tail, commit, disk.doubt, disk.start_count),
-        false => Raft::new(NOW, config, hard, tail, commit),
+    let mut configurations = vec![payload::founding(&config.voters)];
+    configurations.extend(tail.entries().filter_map(payload::configuration_of));
+    let stored = StoredReplica {
+        hard,
+        tail,
+        commit,
+        configurations,
+        removed_at: None,
+        possible_loss: disk.possible_loss,
+        recovery_number: disk.start_count,
     };
+    let mut raft = Raft::open(NOW, &config, stored);
     let mut out = Outbox::default();
     raft.stored(NOW, Lsn(1), &mut out);
     assert!(out.list.is_empty(), "a start sends nothing");

@@ -187,7 +187,7 @@ impl Search {
             add(Input::Damage { loss: Loss::Block });
             add(Input::Damage { loss: Loss::Vote });
         }
-        if left.asks > 0 && raft.doubt().is_any() {
+        if left.asks > 0 && raft.possible_loss().is_any() {
             add(Input::Ask);
         }
         if left.crashes > 0 {

@@ -162,20 +162,20 @@ impl Turn {
                 }
             }
             Output::ReadFailed { .. } => self.did.marks.push(Mark::ReadFailed),
-            Output::Doubts(doubt) => {
-                let mark = match self.node.disk.doubt.vote && !doubt.vote {
+            Output::PossibleLoss(possible_loss) => {
+                let mark = match self.node.disk.possible_loss.vote && !possible_loss.vote {
                     true => Mark::VoteSettled,
                     false => Mark::LogSettled,
                 };
                 self.did.marks.push(mark);
-                self.open.push(Item::Doubt(doubt));
+                self.open.push(Item::PossibleLoss(possible_loss));
             }
         }
     }
 
     fn body(&self, message: Message) -> Body {
         match message {
-            Message::StateReport(report) if self.node.disk.can_change => {
+            Message::StateReport(report) => {
                 Body::Report(report, Box::new(self.node.raft.configuration_report()))
             }
             _ => Body::Message(message),
@@ -325,12 +325,12 @@ impl Turn {
             Loss::Block => {
                 self.node.had.push(disk.log.clone());
                 disk.log.pop();
-                disk.doubt.log = true;
+                disk.possible_loss.log = true;
             }
             Loss::Vote => {
                 let term = disk.log.last().map_or(Term(0), |last| last.term);
                 disk.hard = HardState { term, vote: None };
-                disk.doubt.vote = true;
+                disk.possible_loss.vote = true;
                 // The node's vote for itself no longer matters: had it won, a quorum would know the
                 // term. Its earlier vote for another candidate may still be in flight.
                 if self.node.promised.vote == Some(self.node.me) {
@@ -344,7 +344,7 @@ impl Turn {
     fn restart(&mut self) {
         self.node.held.clear();
         let disk = &mut self.node.disk;
-        disk.start_count += u64::from(disk.doubt.is_any());
+        disk.start_count += u64::from(disk.possible_loss.is_any());
         self.node.raft = raft(self.node.me, disk);
     }
 

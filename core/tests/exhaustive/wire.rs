@@ -93,8 +93,8 @@ impl fmt::Debug for Wire {
             Body::Message(Message::StateReport(report)) | Body::Report(report, _) => {
                 let kind = if report.is_reply { "reports" } else { "requests a report, and is" };
                 let (term, index, last) = (report.term, report.last_index, report.last_term);
-                let (doubt, commit) = (report.doubt, report.commit);
-                write!(f, "{kind} in {term} at {index}@{last}, commit {commit}, {doubt:?}")
+                let (possible_loss, commit) = (report.possible_loss, report.commit);
+                write!(f, "{kind} in {term} at {index}@{last}, commit {commit}, {possible_loss:?}")
             }
             Body::Message(message) => f.write_str(&super::text::message_text(message)),
             Body::Append { term, prev: (index, prev_term), commit, blocks } => {

@@ -21,7 +21,7 @@ fn voters() -> [Voter; 1] {
 
 /// A catalog after these changes, as it is read from disk.
 fn after(changes: &[Change]) -> Catalog {
-    let mut it = Catalog::founding(Topology::fixed(&voters(), &[], &Placement::SINGLE));
+    let mut it = Catalog::founding(Topology::founding(&voters(), &[], &Placement::SINGLE));
     it.enable();
     it.apply(it.entry(1, TIME, it.found(it.topology()))).unwrap();
     for (id, change) in (2..).zip(changes) {

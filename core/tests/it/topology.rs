@@ -9,7 +9,7 @@ use ringwood_core::topology::{CATALOG, Log, Topology, Voter};
 
 fn without_logs(node_count: u64) -> Topology {
     let voter = |id| Voter { id: NodeId(id), name: format!("n{id}"), address: String::new() };
-    Topology::fixed(&Vec::from_iter((1..=node_count).map(voter)), &[], &Placement::SINGLE)
+    Topology::founding(&Vec::from_iter((1..=node_count).map(voter)), &[], &Placement::SINGLE)
 }
 
 fn on<const COUNT: usize>(nodes: [u64; COUNT]) -> Arc<Log> {

@@ -14,11 +14,12 @@ use ringwood_core::log::block::{BlockHeader, blocks};
 use ringwood_core::log::ring::Ring;
 use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::{Effect, Input, Shape};
-use ringwood_core::topology::Level;
 
 use super::block::header_of;
 use super::node::TURN;
-use super::peer::{BULK, PEER, Peers, THIRD, THIRD_BULK, THIRD_DATA, beat, heartbeat, hello};
+use super::peer::{
+    BULK, PEER, Peers, THIRD, THIRD_BULK, THIRD_DATA, beat, handshake, heartbeat, hello,
+};
 use super::wire::record;
 use super::{Disk, File, Node};
 
@@ -61,11 +62,9 @@ impl Bench {
         Self::of(Node::new(0, 3, log_count, Disk::new(shape.ring), shape))
     }
 
-    /// The only voter of its logs. The scripted peers do not speak the protocol of later levels.
-    pub(crate) fn alone(log_count: u32, shape: Shape, level: Level) -> Self {
-        let mut node = Node::new(0, 1, log_count, Disk::new(shape.ring), shape);
-        node.enable_links(80, level);
-        Self::of(node)
+    /// The only voter of its logs.
+    pub(crate) fn alone(log_count: u32, shape: Shape) -> Self {
+        Self::of(Node::new(0, 1, log_count, Disk::new(shape.ring), shape))
     }
 
     fn of(node: Node) -> Self {
@@ -109,7 +108,7 @@ impl Bench {
 
     /// Queues a peer's handshake.
     pub(crate) fn connect(&mut self, connection: ConnectionId, peer: u64, lane: Lane) {
-        self.send(connection, &hello(peer, lane), &[]);
+        self.inbox.push((connection, handshake(&hello(peer, lane))));
     }
 
     /// Connects node 3. Afterwards both peers send heartbeats of their own.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringwood_core::id::{GroupId, NodeId, ShardId};
-use ringwood_core::shard::{Event, Shape};
-use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level, Log, Report, Topology};
+use ringwood_core::shard::{Input, Shape};
+use ringwood_core::topology::{CATALOG, CATALOG_NAME, Log, Report, Topology};
 
 use super::{Cluster, Disk, Node, id, ids};
 
@@ -24,13 +24,6 @@ impl Cluster {
     }
 
     pub(crate) fn seeded(node_count: usize, shape: Shape, seed: u64) -> Self {
-        let mut cluster = Self::before_upgrade(node_count, shape, seed);
-        cluster.publish(|topology| topology.level = Level::V1);
-        cluster
-    }
-
-    /// Like `seeded`, at the lowest feature level.
-    pub(crate) fn before_upgrade(node_count: usize, shape: Shape, seed: u64) -> Self {
         let node = |node| Node::new(node, node_count, 0, Disk::new(shape.ring), shape);
         let mut cluster = Self::of((0..node_count).map(node).collect(), seed);
         // Every node holds the catalog, so all nodes are connected.
@@ -107,7 +100,7 @@ impl Cluster {
         {
             *known = Arc::clone(&self.topology);
             let topology = Arc::clone(known);
-            self.nodes[node].tell(Event::Topology(topology));
+            self.nodes[node].step(Input::Topology(topology));
         }
     }
 

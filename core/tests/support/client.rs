@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{
     Append, AppendReply, Fetch, FetchReply, Status, TrimReply, TrimRequest,
 };
 use ringwood_core::frame::code::ReadMode;
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::{Body, Message};
-use ringwood_core::frame::v2::{self, Received};
+use ringwood_core::frame::{Lane, version};
 use ringwood_core::id::ConnectionId;
 
 use super::wire::assemble;
@@ -36,8 +36,8 @@ pub(crate) struct Client {
 impl Client {
     pub(super) fn receive(&mut self, bytes: Bytes) {
         let mut assembler = assemble(bytes);
-        let received = assembler.next_any().expect("a valid frame");
-        let Received::V1(frame) = received.expect("a whole frame") else {
+        let received = assembler.next().expect("a valid frame");
+        let Received::Frame(frame) = received.expect("a whole frame") else {
             return;
         };
         match frame.message().expect("a valid body") {
@@ -74,8 +74,8 @@ impl Node {
             let hello = Hello {
                 cluster: CLUSTER.0.to_le_bytes(),
                 lane: Lane::Client.code(),
-                version_min: 1,
-                version_max: v2::VERSION,
+                version_min: version::CURRENT,
+                version_max: version::CURRENT,
                 ..Hello::default()
             };
             self.send(CLIENT, &hello, &[]);

@@ -10,7 +10,6 @@ use ringwood_core::frame::client::{AppendReply, FetchReply};
 use ringwood_core::frame::code::{FetchOutcome, Outcome, ReadMode};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, UnixSeconds};
 use ringwood_core::log::block::blocks;
-use ringwood_core::placement::Placement;
 use ringwood_core::shard::{Input, OpenError, Shard};
 use ringwood_core::topology::{CATALOG, ReplicaSummary, Topology};
 
@@ -61,9 +60,8 @@ fn record(offset: u64) -> Vec<u8> {
 impl Cluster {
     /// A cluster of stopped nodes with fixed logs. See [`Cluster::new`] for one with a catalog.
     pub(crate) fn of(nodes: Vec<Node>, seed: u64) -> Self {
-        let config = &nodes[0].config;
         Self {
-            topology: Topology::fixed(&config.voters, &config.logs, &Placement::SINGLE).into(),
+            topology: nodes[0].own_logs().into(),
             now: nodes[0].now,
             nodes,
             progress: Progress::default(),

@@ -11,6 +11,7 @@ use ringwood_core::log::recovery::{
     DiskFault, Identity, Recovered, RecoveryError, recover_recorded,
 };
 use ringwood_core::log::ring::Ring;
+use ringwood_core::shard::ReadBuffer;
 use ringwood_core::shard::{Effect, Input, Shape, Shortage, Source};
 
 use super::node_tag;
@@ -182,7 +183,7 @@ impl Disk {
                 self.write(File::Segment(group, number), position, &buffer);
                 Input::SegmentStored(write)
             }
-            Effect::SegmentMend { write, position, buffer, .. } => {
+            Effect::SegmentRebuild { write, position, buffer, .. } => {
                 if let Some(shortage) = self.shortage.filter(|_| position > 0) {
                     return Some(Input::SegmentRefused(write, shortage));
                 }
@@ -216,7 +217,7 @@ impl Disk {
                     Source::Journal { .. } => self.journal_read_count += 1,
                     Source::Pins | Source::Persist => {}
                 }
-                Input::Loaded { load, bytes }
+                Input::Loaded { load, read: ReadBuffer::of(bytes) }
             }
             other => unreachable!("not a disk operation: {other:?}"),
         })

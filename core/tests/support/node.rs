@@ -6,16 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ringwood_core::clocks::{Clocks, NodeTime};
 use ringwood_core::frame::Lane;
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::message::Body;
-use ringwood_core::frame::v2::Received;
 use ringwood_core::id::{ClusterId, ConnectionId, GroupId, Incarnation, Nanos, NodeId, ShardId};
 use ringwood_core::placement::Placement;
+use ringwood_core::shard::ReadBuffer;
 use ringwood_core::shard::observe::Observation;
 use ringwood_core::shard::{
-    ColdRead, Config, Effect, Effects, Event, Input, LogName, OpenError, Outgoing, Query, Request,
-    Setup, Shape, Shard, Share, Slab, Source, Voter, WIRE_VERSION, directory_tag,
+    ColdRead, Config, Effect, Effects, Input, LogName, OpenError, Outgoing, Query, Setup, Shape,
+    Shard, Share, Slab, Source, Voter, directory_tag,
 };
-use ringwood_core::topology::{Level, Report, Retention, Topology};
+use ringwood_core::topology::{Report, Retention, Topology};
 
 use super::client::{CLIENT, Client};
 use super::wire::{assemble, encode};
@@ -82,7 +83,7 @@ pub(crate) struct Node {
     pub(crate) notices: Vec<String>,
     /// Fetches that wait for the archive.
     pub(crate) cold_reads: VecDeque<ColdRead>,
-    /// The shard awaits `Event::FilesChecked`.
+    /// The shard awaits `Input::FilesChecked`.
     pub(crate) is_checking_files: bool,
     /// The last file to share. In `pending`, an empty segment write with its id stands for it.
     pub(crate) share: Option<Share>,
@@ -159,13 +160,9 @@ impl Node {
     pub(crate) fn open(&self, disk: &Disk) -> Result<Shard, OpenError> {
         let read = &mut |source: Source, position, size| disk.read(source.into(), position, size);
         let (now, config, shape) = (self.now, self.config.clone(), self.shape);
-        let (placement, mut setup) = (&Placement::SINGLE, self.setup);
-        let topology = self.topology.clone().unwrap_or_else(|| {
-            // The scripted peers and the tests without a catalog speak the protocol of release 0.1.0.
-            setup.wire_version = WIRE_VERSION;
-            Topology::fixed(&config.voters, &config.logs, placement).into()
-        });
-        Shard::open_in(now, config, placement, topology, shape, setup, read)
+        let placement = &Placement::SINGLE;
+        let topology = self.topology.clone().unwrap_or_else(|| self.own_logs().into());
+        Shard::open(now, config, placement, topology, shape, self.setup, read)
     }
 
     /// Starts the process, after crashing it if it runs.
@@ -173,26 +170,23 @@ impl Node {
         self.crash();
         let mut shard = self.open(&self.disk)?;
         if self.reads_catalog {
-            shard.step_event(self.now, Event::CatalogRead(0), &mut Effects::default());
+            shard.step(self.now, Input::CatalogRead(0), &mut Effects::default());
         }
         self.shard = Some(shard);
         Ok(())
     }
 
-    /// From the next start on, shares the journal files of which hot logs have `share` percent.
-    pub(crate) fn enable_links(&mut self, share: u64, level: Level) {
-        let fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
-        let topology = Arc::make_mut(self.topology.insert(Arc::new(fixed)));
-        (topology.level, self.setup.shared_percent_min) = (level, Some(share));
+    /// The logs in `config`, at the latest level.
+    pub(crate) fn own_logs(&self) -> Topology {
+        Topology::in_service(&self.config.voters, &self.config.logs, &Placement::SINGLE)
     }
 
     /// Gives a log these limits, from the next start on.
     pub(crate) fn retain(&mut self, group: GroupId, retention: Retention) {
-        let mut fixed = Topology::fixed(&self.config.voters, &self.config.logs, &Placement::SINGLE);
-        let log = fixed.logs.get_mut(&group).expect("the log exists");
+        let mut topology = self.own_logs();
+        let log = topology.logs.get_mut(&group).expect("the log exists");
         Arc::make_mut(log).retention = Some(retention);
-        self.topology = Some(Arc::new(fixed));
-        self.setup.wire_version = WIRE_VERSION;
+        self.topology = Some(Arc::new(topology));
     }
 
     /// The file that a pending operation shares.
@@ -226,7 +220,7 @@ impl Node {
 
     /// Applies until the next start.
     pub(crate) fn set_read_cache_size(&mut self, size: usize) {
-        self.tell(Event::ReadCacheSize(size));
+        self.step(Input::ReadCacheSize(size));
     }
 
     pub(crate) fn observe(&mut self) -> Observation {
@@ -263,10 +257,10 @@ impl Node {
     pub(crate) fn deliver(&mut self) {
         for (connection, bytes) in std::mem::take(&mut self.inbox) {
             let mut assembler = assemble(bytes);
-            while let Some(received) = assembler.next_any().expect("a valid frame") {
+            while let Some(received) = assembler.next().expect("a valid frame") {
                 match &received {
-                    Received::V1(frame) => self.step(Input::Frame { connection, frame }),
-                    Received::V2(message) => self.tell(Event::Message(connection, message)),
+                    Received::Frame(frame) => self.step(Input::Frame { connection, frame }),
+                    Received::Extension(message) => self.step(Input::Message(connection, message)),
                 }
             }
         }
@@ -282,62 +276,24 @@ impl Node {
         self.call(|shard, now, effects| shard.step(now, input, effects));
     }
 
-    pub(crate) fn tell(&mut self, event: Event<'_>) {
-        self.call(|shard, now, effects| shard.step_event(now, event, effects));
-    }
-
     /// Passes the node's time to the shard, as a host does before each date. `own` is in seconds.
     pub(crate) fn pass_time(&mut self, own: u64, node_count: usize) {
         let (now, own) = (self.now, own * 1000);
         let time = self.time.get_or_insert_with(|| NodeTime::new(self.config.me, node_count));
         time.merge(now, own, self.clocks.take().unwrap_or_default());
-        let event = Event::Time(own, time.bounds(now, own));
-        self.tell(event);
+        let event = Input::Time(own, time.bounds(now, own));
+        self.step(event);
     }
 
     pub(crate) fn query(&self) -> Query<'_> {
         self.shard.as_ref().expect("the node runs").query()
     }
 
-    /// Calls the shard, and serves the requests and performs the effects of the call.
+    /// Calls the shard, and performs the effects of the call.
     pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Shard, Nanos, &mut Effects) -> T) -> T {
         let mut effects = Effects::default();
         let shard = self.shard.as_mut().expect("the node runs");
         let result = call(shard, self.now, &mut effects);
-        while let Some(request) = shard.take_request() {
-            match request {
-                Request::Expand(reply, expansion) => {
-                    let event = Event::Expanded(reply, Some(expansion.run()));
-                    shard.step_event(self.now, event, &mut effects);
-                }
-                Request::AllocateSlab(size) => {
-                    self.slab_count += 1;
-                    shard.step_event(self.now, Event::Slab(Slab::new(size)), &mut effects)
-                }
-                Request::FreeSlab(_) => self.slab_count -= 1,
-                Request::ColdRead(read) => self.cold_reads.push_back(*read),
-                Request::Share(share) => {
-                    let (group, number) = share.spans[0].segment;
-                    effects.list.push(Effect::SegmentWrite {
-                        write: share.write,
-                        group,
-                        number,
-                        position: share.spans[0].range().start,
-                        buffer: Bytes::new(),
-                    });
-                    self.share = Some(share);
-                }
-                Request::Report(report) => self.reports.push(report),
-                Request::Clocks(clocks) => self.clocks = Some(*clocks),
-                // Tests read the roles from the replicas.
-                Request::Leadership(..) | Request::SetAside => {}
-                Request::CheckFiles(_) => self.is_checking_files = true,
-                Request::Imported(_)
-                | Request::Redial(..)
-                | Request::Refused(..)
-                | Request::Exclude(_) => panic!("no test causes {request:?}"),
-            }
-        }
         effects.list.into_iter().for_each(|it| self.perform(it));
         result
     }
@@ -358,6 +314,36 @@ impl Node {
             },
             Effect::Close(connection) => self.closed.push(connection),
             Effect::Notice(text) => self.notices.push(text),
+            Effect::Expand(reply, expansion) => {
+                self.step(Input::Expanded(reply, Some(expansion.run())))
+            }
+            Effect::AllocateSlab(size) => {
+                self.slab_count += 1;
+                self.step(Input::Slab(Slab::new(size)));
+            }
+            Effect::FreeSlab(_) => self.slab_count -= 1,
+            Effect::ColdRead(read) => self.cold_reads.push_back(*read),
+            Effect::Share(share) => {
+                let (group, number) = share.spans[0].segment;
+                let position = share.spans[0].range().start;
+                let write = share.write;
+                self.share = Some(share);
+                self.perform(Effect::SegmentWrite {
+                    write,
+                    group,
+                    number,
+                    position,
+                    buffer: Bytes::new(),
+                });
+            }
+            Effect::Report(report) => self.reports.push(report),
+            Effect::Clocks(clocks) => self.clocks = Some(*clocks),
+            // Tests read the roles from the replicas.
+            Effect::Leadership(..) | Effect::SetAside => {}
+            Effect::CheckFiles(_) => self.is_checking_files = true,
+            Effect::Imported(_) | Effect::Refused(..) | Effect::Exclude(_) => {
+                panic!("no test causes {effect:?}")
+            }
             operation if (self.is_delayed)(&operation) => self.pending.push_back(operation),
             operation => self.perform_on_disk(operation),
         }
@@ -383,9 +369,10 @@ impl Node {
                 self.disk.segment_read_size = read_size;
                 self.held_read = Some(completion);
             }
-            Some(Input::Loaded { load, bytes }) => {
+            Some(Input::Loaded { load, read }) => {
+                let bytes = read.slices[0].clone();
                 let bytes = self.call(|shard, _, _| shard.place_read(load, bytes));
-                self.step(Input::Loaded { load, bytes })
+                self.step(Input::Loaded { load, read: ReadBuffer::of(bytes) })
             }
             Some(completion) => self.step(completion),
             None => {}

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::BlockOutcome;
+use ringwood_core::frame::extension::{self, Expect, Received};
 use ringwood_core::frame::greeting::Hello;
+use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::peer::{
     AppendEntries, AppendEntriesAck, Beat, BeatAck, BlockReply, BlockRequest, BlockSum, BlockSums,
     Fragment, Heartbeat, HeartbeatAck, Referral, ReferralEnd, Restore, VoteReply, VoteRequest,
 };
+use ringwood_core::frame::version;
 use ringwood_core::id::{ConnectionId, Nanos, NodeId};
 use ringwood_core::log::block::blocks;
 use ringwood_core::log::segment::SegmentHeader;
-use ringwood_core::shard::WIRE_VERSION;
 
 use super::block::header_of;
 use super::wire::{assemble, encode};
@@ -92,13 +94,29 @@ pub(crate) fn hello(node: u64, lane: Lane) -> Hello {
         cluster: CLUSTER.0.to_le_bytes(),
         node,
         incarnation: node,
-        life: 1,
+        generation: 1,
         starts: vec![9],
         lane: lane.code(),
-        version_min: WIRE_VERSION,
-        version_max: WIRE_VERSION,
+        version_min: version::CURRENT,
+        version_max: version::CURRENT,
         ..Hello::default()
     }
+}
+
+/// The handshake of a peer that calls node 1. Like a node that has joined later, it names no founding logs.
+pub(crate) fn handshake(hello: &Hello) -> Bytes {
+    let expect = Expect {
+        node: 1,
+        incarnation: 0,
+        revision: 0,
+        read_lease: 0,
+        log_count: 0,
+        logs_checksum: 0,
+        shard_count: 0,
+    };
+    [encode(hello, &[]), extension::Message::Expect(expect).frame(ClusterTag::of(CLUSTER))]
+        .concat()
+        .into()
 }
 
 pub(crate) fn beat(group: u32, term: u64, commit: u64) -> Beat {
@@ -157,7 +175,10 @@ impl Peers {
             B::owned(body).expect("a valid body")
         }
         let mut assembler = assemble(bytes);
-        let frame = assembler.next().expect("a valid frame").expect("a whole frame");
+        let received = assembler.next().expect("a valid frame").expect("a whole frame");
+        let Received::Frame(frame) = received else {
+            return Vec::new();
+        };
         let payload = || frame.payload().contiguous().into_owned();
         let has_joined = peer == NodeId(2) || self.has_third;
         let is_listening = !self.are_silent && self.offline != Some(peer);

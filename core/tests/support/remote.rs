@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ringwood_core::client::relay::SenderEvent;
 use ringwood_core::client::{
-    AppendError, AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input,
-    Isolation, LinkFault, Options, Outcome, Records,
+    AppendError, AskError, Client, Config, Effect, Effects, FetchRequest, FetchedBlocks, Identity,
+    Input, Isolation, LinkFault, Options, Outcome, Records,
 };
-use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::code::NotCommittedReason;
+use ringwood_core::frame::extension::Received;
 use ringwood_core::id::{ConnectionId, Epoch, GroupId, Nanos, Offset, ProducerId};
 
 use super::wire::assemble;
@@ -38,7 +39,7 @@ pub(crate) struct Remote {
     pub(crate) unreachable: BTreeSet<usize>,
     /// The offset or error of each request that has ended.
     pub(crate) results: BTreeMap<u64, Result<u64, AppendError>>,
-    pub(crate) fetches: BTreeMap<u64, Result<Fetched, AskError>>,
+    pub(crate) fetches: BTreeMap<u64, Result<FetchedBlocks, AskError>>,
 }
 
 impl Remote {
@@ -49,14 +50,13 @@ impl Remote {
             epoch_max: Epoch(u32::MAX),
             is_named: false,
         };
-        let mut client = Client::new(Config {
+        let client = Client::new(Config {
             addresses: vec!["node-1:7401".into()],
             identity,
             append_timeout,
             request_timeout: append_timeout,
             seed: producer,
         });
-        client.enable_v2();
         Self {
             client,
             effects: Effects::new(),
@@ -151,18 +151,18 @@ impl Remote {
             link.deliver(cluster);
             let replies = cluster.nodes[link.node].replies.remove(&link.id);
             for mut assembler in replies.into_iter().flatten().map(assemble) {
-                while let Some(received) = assembler.next_any().expect("a valid frame") {
+                while let Some(received) = assembler.next().expect("a valid frame") {
                     match received {
-                        Received::V1(frame) => {
+                        Received::Frame(frame) => {
                             client.step(now, Input::Received { connection, frame }, effects)
                         }
-                        Received::V2(message) => client.step_v2(connection, message),
+                        Received::Extension(message) => client.step_extension(connection, message),
                     }
                 }
             }
         }
         client.step(now, Input::Tick, effects);
-        while let Some((effect, error)) = effects.take_with_error() {
+        while let Some(effect) = effects.take_next() {
             match effect {
                 Effect::Connect { connection, address } => {
                     let mut voters = cluster.nodes[0].config.voters.iter();
@@ -184,7 +184,7 @@ impl Remote {
                 }
                 // A reset discards what has not been delivered.
                 Effect::Close { connection } => _ = links.remove(&connection),
-                Effect::Appended { token, outcome } => {
+                Effect::Appended { token, outcome, error } => {
                     let result = match (outcome, error) {
                         (_, Some(error)) => Err(*error),
                         (Outcome::NotCommitted(reason), None) => {
@@ -197,7 +197,11 @@ impl Remote {
                     assert!(results.insert(token, result).is_none());
                 }
                 Effect::Trimmed { token, result } => {
-                    results.insert(token, result.map(|it| it.0).map_err(|_| *error.unwrap()));
+                    let fenced = |error| {
+                        assert_eq!(error, AskError::StaleToken);
+                        AppendError::NotCommitted(NotCommittedReason::Fenced)
+                    };
+                    results.insert(token, result.map(|first| first.0).map_err(fenced));
                 }
                 Effect::Fetched { token, result } => _ = fetches.insert(token, result),
                 _ => {}

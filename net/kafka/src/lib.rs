@@ -120,8 +120,16 @@ impl Listener {
         Self::bind_port(Port::new(port::DEFAULT, address))
     }
 
+    /// The `HOST:PORT` that clients are told.
+    #[must_use]
+    pub fn advertised(&self) -> &str {
+        &self.advertised
+    }
+}
+
+#[doc(hidden)]
+impl Listener {
     /// Like [`bind`](Self::bind), with the settings of the default port.
-    #[doc(hidden)]
     pub fn bind_port(port: Port) -> io::Result<ListenerBuilder> {
         let options = Options {
             auto_create: false,
@@ -137,13 +145,6 @@ impl Listener {
         ListenerBuilder { ports, options, tokens }.add_port(port)
     }
 
-    /// The `HOST:PORT` that clients are told.
-    #[must_use]
-    pub fn advertised(&self) -> &str {
-        &self.advertised
-    }
-
-    #[doc(hidden)]
     #[must_use]
     pub fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.counters)
@@ -161,29 +162,6 @@ pub fn memory_bounds(groups: Option<usize>, transactions: Option<usize>) -> (usi
 }
 
 impl ListenerBuilder {
-    /// Binds a further port.
-    #[doc(hidden)]
-    pub fn add_port(mut self, mut port: Port) -> io::Result<Self> {
-        let socket = TcpListener::bind(port.address)?;
-        socket.set_nonblocking(true)?;
-        port.address = socket.local_addr()?;
-        self.ports.push((socket, port));
-        Ok(self)
-    }
-
-    /// The ports, with their bound addresses.
-    #[doc(hidden)]
-    pub fn ports(&self) -> impl Iterator<Item = &Port> {
-        self.ports.iter().map(|it| &it.1)
-    }
-
-    /// Enables SASL/OAUTHBEARER.
-    #[doc(hidden)]
-    pub fn tokens(mut self, tokens: Arc<dyn Tokens>) -> Self {
-        self.tokens = Some(tokens);
-        self
-    }
-
     /// The `HOST:PORT` at which clients reach this listener. The default is the bound address.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.ports[0].1.advertised = Some(address.into());
@@ -276,5 +254,28 @@ impl ListenerBuilder {
             counters: common.counters(),
             _threads: Threads::start(node, sockets, common, &client)?,
         })
+    }
+}
+
+#[doc(hidden)]
+impl ListenerBuilder {
+    /// Binds a further port.
+    pub fn add_port(mut self, mut port: Port) -> io::Result<Self> {
+        let socket = TcpListener::bind(port.address)?;
+        socket.set_nonblocking(true)?;
+        port.address = socket.local_addr()?;
+        self.ports.push((socket, port));
+        Ok(self)
+    }
+
+    /// The ports, with their bound addresses.
+    pub fn ports(&self) -> impl Iterator<Item = &Port> {
+        self.ports.iter().map(|it| &it.1)
+    }
+
+    /// Enables SASL/OAUTHBEARER.
+    pub fn tokens(mut self, tokens: Arc<dyn Tokens>) -> Self {
+        self.tokens = Some(tokens);
+        self
     }
 }

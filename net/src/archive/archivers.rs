@@ -8,7 +8,6 @@ use std::time::Duration;
 use ringwood_core::archive::{Archiver, Error, OBJECT_SIZE, Sweeper, Tier, Want};
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::LARGE_BODY_SIZE_MAX;
-use ringwood_core::topology::Level;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -116,21 +115,21 @@ impl Uploader {
         }
     }
 
-    fn wants_description(&self, tier: &Tier, level: Level) -> bool {
+    fn wants_description(&self, tier: &Tier) -> bool {
         let is_outdated = |it: &Description| {
             it.log != tier.log
                 || self.is_provisional && tier.permit.end == u64::MAX
                 || it.start != tier.start() && Instant::now() >= self.describe_at
         };
-        level >= Level::V4 && self.described.as_ref().is_none_or(is_outdated)
+        self.described.as_ref().is_none_or(is_outdated)
     }
 
     async fn step(mut self, host: Leader) -> (Self, bool) {
         let (tier, mut result) = (&host.tier, Ok(()));
-        if self.wants_description(tier, host.service.topology().level) {
+        if self.wants_description(tier) {
             let (log, start) = (Arc::clone(&tier.log), tier.start());
             let topology = host.service.topology();
-            let archive = topology.archive.as_ref().filter(|_| topology.level >= Level::V5);
+            let archive = topology.archive.as_ref();
             let own = host.service.claim_number.get();
             let claim = archive.and_then(|it| Some(it.claims.last()?.number.max(own)));
             let new = Description { log, start, claim };
@@ -205,9 +204,9 @@ impl Service {
             tiers.retain(|it| {
                 self.claimed.get() == Some(it.archive) && uptime == Some(it.permit.uptime)
             });
-            let (now, level) = (seconds_since_boot(), self.topology().level);
+            let now = seconds_since_boot();
             let due = |it: &mut Uploader, tier: &Tier| {
-                let is_due = it.archiver.is_due(tier, now) || it.wants_description(tier, level);
+                let is_due = it.archiver.is_due(tier, now) || it.wants_description(tier);
                 if let Some((sweeper, _)) = sweepers.idle.get_mut(&key(tier)) {
                     sweeper.follow(&mut it.archiver, now);
                 }

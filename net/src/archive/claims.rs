@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringwood_core::catalog::Action;
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::{Archive, Claim, GraceChange, Held, Level, Topology};
+use ringwood_core::topology::{Archive, Claim, GraceChange, Held, Topology};
 use tokio::time::{Instant, sleep};
 
 use super::health::Subject;
@@ -142,7 +142,7 @@ impl Service {
         if !takes_over {
             self.check_own(&folder, &archive, seen).await?;
         }
-        if self.topology().level >= Level::V4 && !self.is_confirmed(&archive) {
+        if !self.is_confirmed(&archive) {
             return Err(format!(
                 "this may be a copy of the cluster that owns {}, because no running node has kept its directory, host and address, so it only reads there; if no other copy will run again, {TAKE_OVER}",
                 archive.location

@@ -22,7 +22,7 @@ pub struct Description {
     pub log: Arc<Log>,
     /// The log's start is at least this.
     pub start: u64,
-    /// The number of the writer's newest claim, from level 5 on.
+    /// The number of the writer's newest claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<u64>,
 }

@@ -33,12 +33,12 @@ use ringwood_core::catalog::Action;
 use ringwood_core::catalog::call::Local;
 use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::shard::ColdRead;
-use ringwood_core::topology::{Archive, Held, Level, Topology};
+use ringwood_core::topology::{Archive, Held, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::health::Metrics;
 pub use self::leader::Description;
-pub(crate) use self::probe::{find_marker, probe};
+pub(crate) use self::probe::probe;
 pub(crate) use self::store::Folder;
 pub use self::store::{Pending, Store, set_opener};
 use crate::client::ClientBuilder;
@@ -142,7 +142,7 @@ impl Service {
     /// `None` while the topology may have the run of the cluster from which this one was copied.
     fn topology_of_run(&self) -> Option<Arc<Topology>> {
         let first = lock(&self.setup.standing).run_revision.unwrap_or(u64::MAX);
-        Some(self.topology()).filter(|it| it.level < Level::V5 || it.revision >= first)
+        Some(self.topology()).filter(|it| it.revision >= first)
     }
 
     /// The folder as it is now: a link may have been pointed elsewhere, or credentials replaced.

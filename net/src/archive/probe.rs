@@ -41,14 +41,6 @@ pub(crate) async fn probe(location: &str, id: u64, me: NodeId) -> Result<Claim, 
     Ok(newest)
 }
 
-/// The newest claim, and whether the marker of a 0.1.4 node is there. `None` if this node cannot tell.
-pub(crate) async fn find_marker(location: &str, id: u64, number: u64) -> Option<(Claim, bool)> {
-    let folder = Folder::for_checks(location, id, false).await.ok()?;
-    let marker = folder.path(format!("marker-{number:016x}"));
-    let has_marker = in_time(location, folder.has(marker)).await.ok()?;
-    Some((in_time(location, folder.claims()).await.ok()?.0, has_marker))
-}
-
 impl Folder {
     pub(crate) async fn for_checks(location: &str, id: u64, creates: bool) -> Result<Self, String> {
         in_time(location, Self::open(location, id, creates, RETRY_TIME)).await

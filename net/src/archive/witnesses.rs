@@ -1,6 +1,6 @@
 //! Asks other nodes whether they find an object, and answers that question.
 
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use futures_util::stream::FuturesUnordered;
 use ringwood_core::archive::{Comparison, Confirmation, Likeness, Link, Tier};
 use ringwood_core::catalog::call::Local;
 use ringwood_core::id::NodeId;
-use ringwood_core::topology::Claim;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
@@ -63,17 +62,7 @@ impl Service {
         own: bool,
     ) -> Option<bool> {
         let request = Local::FindObject(folder.location.clone(), path.into(), size);
-        match self.ask::<bool>(node, request).await {
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
-            answer => return Some(answer.ok()?? == own),
-        }
-        // Release 0.1.4 can only tell its newest claim, and earlier ones nothing.
-        let (newest, _) = folder.claims().await.ok()?;
-        let request = Local::FindMarker(folder.location.clone(), folder.id, 0);
-        match self.ask::<(Claim, bool)>(node, request).await {
-            Err(error) => (error.kind() == ErrorKind::InvalidInput).then_some(true),
-            Ok(answer) => Some(answer?.0 >= newest),
-        }
+        Some(self.ask::<bool>(node, request).await.ok()?? == own)
     }
 
     /// See [`Host::confirm`](ringwood_core::archive::Host::confirm).

@@ -35,7 +35,7 @@ pub use ringwood_core::catalog::{
 };
 use ringwood_core::id::{GroupId, NodeId};
 use ringwood_core::shard::observe::Timings;
-use ringwood_core::topology::{Level, ReplicaSummary};
+use ringwood_core::topology::ReplicaSummary;
 
 use super::queue::Command;
 use super::reply::Reply;
@@ -66,14 +66,6 @@ impl Client {
         Ok(overview)
     }
 
-    /// Like [`overview_with_sizes`](Self::overview_with_sizes), for a report that can do without it. `None` after an
-    /// error, or if the nodes stay silent.
-    #[doc(hidden)]
-    pub async fn try_overview(&self) -> Option<Overview> {
-        let overview = self.unless_silent(OVERVIEW_SILENCE_MAX, self.overview_with_sizes());
-        overview.await.ok()?.ok()
-    }
-
     /// Like [`overview`](Self::overview), with each [`LogView::size`] that is known.
     pub async fn overview_with_sizes(&self) -> Result<Overview, CatalogError> {
         // The overview comes first, because it turns the client away from a node that is cut off.
@@ -91,15 +83,9 @@ impl Client {
     }
 
     /// The approximate bytes that each log's untrimmed records take on one replica, by name. A log is
-    /// missing if none of its replicas answers. Nodes of release 0.1.1 refuse the request.
+    /// missing if none of its replicas answers.
     pub async fn log_sizes(&self) -> Result<BTreeMap<String, u64>, CatalogError> {
         self.query(Request::Sizes).await
-    }
-
-    /// The logs that have had an object in the archive, by name.
-    #[doc(hidden)]
-    pub async fn archived_parts(&self) -> Result<BTreeMap<String, ArchivedPart>, CatalogError> {
-        self.query(Request::ArchivedParts).await
     }
 
     /// All users if this client is an administrator, and otherwise its own user.
@@ -119,55 +105,10 @@ impl Client {
         Self { on_behalf_of, ..self.clone() }
     }
 
-    /// Names the Kafka client that asks for this handle's changes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_kafka_client(mut self, actor: &Actor) -> Self {
-        self.kafka_client = actor.user.clone().map(|it| (it, actor.from.clone()).into());
-        self
-    }
-
-    /// All of them for an administrator, and otherwise those that name no other user.
-    #[doc(hidden)]
-    pub async fn acls_and_quotas(&self) -> Result<(Vec<Acl>, Vec<QuotaRule>), CatalogError> {
-        match self.query(Request::AclsAndQuotas).await {
-            // A node of an earlier release has neither.
-            Err(CatalogError::Refused(it)) if it.check == Check::Invalid => Ok(<_>::default()),
-            result => result,
-        }
-    }
-
     /// Waits until this client knows every log and node that existed when the call began. It
     /// otherwise learns of other clients' changes a moment after they commit.
     pub async fn refresh(&self) -> Result<(), CatalogError> {
         self.await_revision(self.query(Request::Revision).await?).await
-    }
-
-    #[doc(hidden)]
-    pub async fn await_revision(&self, revision: u64) -> Result<(), CatalogError> {
-        let mut known = self.shared().revision.subscribe();
-        self.shared().command(Command::Refresh { revision });
-        let reached = async { drop(known.wait_for(|it| *it >= revision).await) };
-        let calls = &self.shared().calls;
-        calls
-            .progress
-            .watch_shared(calls.timeout, reached)
-            .await
-            .map_err(|_| CatalogError::Unreachable("timed out".into()))
-    }
-
-    /// The catalog, with every change that was acknowledged before this call. It needs `admin`.
-    #[cfg_attr(not(api_check), doc(hidden))]
-    pub async fn catalog(&self) -> Result<Catalog, CatalogError> {
-        let revision = self.query(Request::Revision).await?;
-        self.await_revision(revision).await?;
-        let catalog: Catalog = self.query(Request::Local(Local::Snapshot)).await?;
-        if catalog.topology().revision < revision {
-            let cause = "the node that answered has an outdated catalog";
-            return Err(CatalogError::Unavailable(cause.into()));
-        }
-        self.await_revision(catalog.topology().revision).await?;
-        Ok(catalog)
     }
 
     /// The free space of a node, if it answers. This needs a node's rights.
@@ -203,37 +144,8 @@ impl Client {
         self.apply(&change).await.map(drop)
     }
 
-    /// The cluster's feature level. It needs the catalog's quorum.
-    #[doc(hidden)]
-    pub async fn level(&self) -> Result<Level, CatalogError> {
-        self.refresh().await?;
-        Ok(Level(self.overview().await?.level))
-    }
-
-    /// Refuses a change of which an older node would apply only a part. A new cluster is at level 0 until
-    /// its catalog starts.
-    async fn check_level(&self, change: &Change) -> Result<(), CatalogError> {
-        if let Some(feature) = change.level_3_feature()
-            && (1..Level::V3.0).contains(&self.overview().await?.level)
-        {
-            return Err(Refusal::below_level(Level::V3, feature).into());
-        }
-        if let Some(feature) = change.level_4_feature()
-            && self.level().await? < Level::V4
-        {
-            return Err(Refusal::below_level(Level::V4, feature).into());
-        }
-        if let Some(feature) = change.level_6_feature()
-            && self.level().await? < Level::V6
-        {
-            return Err(Refusal::below_level(Level::V6, feature).into());
-        }
-        Ok(())
-    }
-
     /// Checks a change and describes it, without making it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, CatalogError> {
-        self.check_level(change).await?;
         let request = Request::Plan(Some(change.clone().with_settings(<_>::default())));
         let is_slow = change.parts().iter().any(|it| matches!(it, Change::SetArchive(..)));
         let time = if is_slow { CHANGE_TIME } else { QUERY_TIME };
@@ -244,20 +156,6 @@ impl Client {
             plan.log_sizes = BTreeSet::from_iter(names).into_iter().map(sized).collect();
         }
         Ok(plan)
-    }
-
-    /// Why this right is not confirmed. A node before 0.1.5 cannot check it, which is no error.
-    #[doc(hidden)]
-    pub async fn denial(&self, right: Right, on: Resource, name: &str) -> Option<CatalogError> {
-        let request = Request::CheckRight(right, on, name.into());
-        let error = self.query::<()>(request).await.err();
-        error.filter(|it| !matches!(it, CatalogError::Refused(it) if it.check != Check::Denied))
-    }
-
-    /// A plan with only the failures that the cluster tolerates now.
-    #[doc(hidden)]
-    pub async fn empty_plan(&self) -> Result<Plan, CatalogError> {
-        self.query(Request::Plan(None)).await
     }
 
     /// Checks and commits a change. If it moves replicas, the cluster continues by itself.
@@ -279,10 +177,9 @@ impl Client {
         change: &Change,
         if_version: Option<u64>,
     ) -> Result<Accepted, CatalogError> {
-        self.check_level(change).await?;
         let request = Request::Apply {
             id: 0,
-            guard: None,
+            guard: <_>::default(),
             change: change.clone().with_settings(<_>::default()),
             if_version,
             on_behalf_of: self.on_behalf_of.as_deref().map(String::from),
@@ -319,14 +216,13 @@ impl Client {
         self.safe_to_stop_all(&[node.to_owned()]).await
     }
 
-    /// Like [`safe_to_stop`](Self::safe_to_stop), for stopping all of these nodes at once. A node of
-    /// release 0.1.3 answers only for one.
+    /// Like [`safe_to_stop`](Self::safe_to_stop), for stopping all of these nodes at once.
     pub async fn safe_to_stop_all(&self, nodes: &[String]) -> Result<(), CatalogError> {
         // A node with a broken link takes the other end for dead, so ask a sound one that stays.
-        let Overview { members, level, .. } = self.overview().await?;
+        let Overview { members, .. } = self.overview().await?;
         let stays =
             |it: &&MemberView| it.unfit.is_empty() && it.holds_catalog && !nodes.contains(&it.name);
-        if let Some(member) = members.iter().find(stays).filter(|_| level >= Level::V5.0) {
+        if let Some(member) = members.iter().find(stays) {
             self.shared().calls.prefer(&member.address);
         }
         let request = match nodes {
@@ -336,8 +232,76 @@ impl Client {
         self.shared().calls.call(request, CHANGE_TIME).await
     }
 
+    /// Tells all nodes to even out the logs that they lead, including those transferred by hand.
+    pub async fn balance_leaders(&self) -> Result<(), CatalogError> {
+        self.query(Request::BalanceLeaders).await
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Like [`overview_with_sizes`](Self::overview_with_sizes), for a report that can do without it. `None` after an
+    /// error, or if the nodes stay silent.
+    pub async fn try_overview(&self) -> Option<Overview> {
+        let overview = self.unless_silent(OVERVIEW_SILENCE_MAX, self.overview_with_sizes());
+        overview.await.ok()?.ok()
+    }
+
+    /// The logs that have had an object in the archive, by name.
+    pub async fn archived_parts(&self) -> Result<BTreeMap<String, ArchivedPart>, CatalogError> {
+        self.query(Request::ArchivedParts).await
+    }
+
+    /// Names the Kafka client that asks for this handle's changes.
+    #[must_use]
+    pub fn for_kafka_client(mut self, actor: &Actor) -> Self {
+        self.kafka_client = actor.user.clone().map(|it| (it, actor.from.clone()).into());
+        self
+    }
+
+    /// All of them for an administrator, and otherwise those that name no other user.
+    pub async fn acls_and_quotas(&self) -> Result<(Vec<Acl>, Vec<QuotaRule>), CatalogError> {
+        self.query(Request::AclsAndQuotas).await
+    }
+
+    pub async fn await_revision(&self, revision: u64) -> Result<(), CatalogError> {
+        let mut known = self.shared().revision.subscribe();
+        self.shared().command(Command::Refresh { revision });
+        let reached = async { drop(known.wait_for(|it| *it >= revision).await) };
+        let calls = &self.shared().calls;
+        calls
+            .progress
+            .watch_shared(calls.timeout, reached)
+            .await
+            .map_err(|_| CatalogError::Unreachable("timed out".into()))
+    }
+
+    /// The catalog, with every change that was acknowledged before this call. It needs `admin`.
+    pub async fn catalog(&self) -> Result<Catalog, CatalogError> {
+        let revision = self.query(Request::Revision).await?;
+        self.await_revision(revision).await?;
+        let catalog: Catalog = self.query(Request::Local(Local::Snapshot)).await?;
+        if catalog.topology().revision < revision {
+            let cause = "the node that answered has an outdated catalog";
+            return Err(CatalogError::Unavailable(cause.into()));
+        }
+        self.await_revision(catalog.topology().revision).await?;
+        Ok(catalog)
+    }
+
+    /// Why this right is not confirmed.
+    pub async fn denial(&self, right: Right, on: Resource, name: &str) -> Option<CatalogError> {
+        let request = Request::CheckRight(right, on, name.into());
+        let error = self.query::<()>(request).await.err();
+        error.filter(|it| !matches!(it, CatalogError::Refused(it) if it.check != Check::Denied))
+    }
+
+    /// A plan with only the failures that the cluster tolerates now.
+    pub async fn empty_plan(&self) -> Result<Plan, CatalogError> {
+        self.query(Request::Plan(None)).await
+    }
+
     /// The replicas and the disk of a node, if it answers. This needs a node's rights.
-    #[doc(hidden)]
     pub async fn node_storage(&self, node: NodeId) -> Option<(Vec<ReplicaSummary>, Option<Disk>)> {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let address = &cluster.nodes.iter().find(|it| it.id == node)?.address;
@@ -345,8 +309,7 @@ impl Client {
         Some((replicas, calls.call_local(address, Local::Disk).await?))
     }
 
-    /// Where the time of appends has gone, for each node that answers. Release 0.1.3 does not.
-    #[doc(hidden)]
+    /// Where the time of appends has gone, for each node that answers.
     pub async fn timings(&self) -> BTreeMap<NodeId, Timings> {
         let (calls, cluster) = (&self.shared().calls, self.shared().cluster());
         let asks = cluster.nodes.iter().map(async |node| {
@@ -356,7 +319,6 @@ impl Client {
     }
 
     /// Passes a request to a node's Kafka listener. This needs an administrator's or a node's rights.
-    #[doc(hidden)]
     pub async fn call_listener(
         &self,
         node: NodeId,
@@ -366,7 +328,6 @@ impl Client {
     }
 
     /// The same for a request that the listener may hold for as long as `wait`.
-    #[doc(hidden)]
     pub async fn poll_listener(
         &self,
         node: NodeId,
@@ -377,10 +338,5 @@ impl Client {
         let found = cluster.nodes.iter().find(|it| it.id == node);
         let found = found.ok_or_else(|| CatalogError::Unreachable("unknown node".into()))?;
         calls.call_listener((node, &found.address), request, wait).await
-    }
-
-    /// Tells all nodes to even out the logs that they lead, including those transferred by hand.
-    pub async fn balance_leaders(&self) -> Result<(), CatalogError> {
-        self.query(Request::BalanceLeaders).await
     }
 }

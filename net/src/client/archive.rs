@@ -7,7 +7,7 @@ use ringwood_core::archive::{Builder, Import, ImportError, Imported};
 use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::catalog::{Check, Refusal};
 use ringwood_core::client::{Fragments, Isolation};
-use ringwood_core::frame::v2::CALL_SIZE_MAX;
+use ringwood_core::frame::extension::CALL_SIZE_MAX;
 use ringwood_core::id::GroupId;
 use tokio::time::{Instant, sleep};
 

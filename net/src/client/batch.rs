@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringwood_core::client::relay::{PRODUCER_TIMEOUT_MIN, Relay, SenderEvent};
 use ringwood_core::client::{Options, Sequencing};
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::Nanos;
 
 use super::queue::{Command, Content, LogQueue};
@@ -38,41 +38,6 @@ impl Batch {
         }
     }
 
-    /// A Kafka batch, from `log::block::batch::Batch::to_payload`. It needs feature level 2.
-    #[doc(hidden)]
-    pub fn encoded(payload: Bytes, record_count: u32) -> Self {
-        Self { kafka: Some((payload, record_count)), ..Self::new(Vec::<Message>::new()) }
-    }
-
-    /// With [`encoded`](Self::encoded): whether it is stored as a large append, which needs feature level 3.
-    #[doc(hidden)]
-    pub fn large(mut self, is_large: bool) -> Self {
-        self.options.conditions.is_large = is_large;
-        self
-    }
-
-    /// Lengthens the client's append timeout for this batch.
-    #[doc(hidden)]
-    pub fn with_extra_time(mut self, time: Duration) -> Self {
-        self.options.extra_time = super::nanos(time);
-        self
-    }
-
-    /// The batch is appended for a Kafka producer.
-    #[doc(hidden)]
-    pub fn relayed(mut self, relay: Relay) -> Self {
-        self.options.relay = Some(relay);
-        self
-    }
-
-    /// With [`encoded`](Self::encoded): the batch is stored although its producer's newest one has the same
-    /// sequence, if that one starts at or below this offset. It needs feature level 6.
-    #[doc(hidden)]
-    pub fn reusing(mut self, offset: u64) -> Self {
-        self.options.conditions.reuses = Some(offset);
-        self
-    }
-
     /// Commits only if the first record gets this offset.
     pub fn if_end(mut self, offset: u64) -> Self {
         self.options.conditions.if_end = Some(offset);
@@ -98,18 +63,50 @@ impl Batch {
         self
     }
 
-    /// With [`sequenced`](Self::sequenced): the batch belongs to its producer's open transaction.
-    #[doc(hidden)]
-    pub fn transactional(mut self) -> Self {
-        self.options.conditions.is_transactional = true;
-        self
-    }
-
     /// A sequenced batch gets no time, because its retry must have the same bytes.
     pub(super) fn stamp(&mut self, time: i64) {
         if self.options.conditions.operation != Operation::Sequenced {
             super::log::stamp(&mut self.messages, time);
         }
+    }
+}
+
+#[doc(hidden)]
+impl Batch {
+    /// A Kafka batch, from `log::block::batch::Batch::to_payload`.
+    pub fn encoded(payload: Bytes, record_count: u32) -> Self {
+        Self { kafka: Some((payload, record_count)), ..Self::new(Vec::<Message>::new()) }
+    }
+
+    /// With [`encoded`](Self::encoded): whether it is stored as a large append, which needs feature level 3.
+    pub fn large(mut self, is_large: bool) -> Self {
+        self.options.conditions.is_large = is_large;
+        self
+    }
+
+    /// Lengthens the client's append timeout for this batch.
+    pub fn with_extra_time(mut self, time: Duration) -> Self {
+        self.options.extra_time = super::nanos(time);
+        self
+    }
+
+    /// The batch is appended for a Kafka producer.
+    pub fn relayed(mut self, relay: Relay) -> Self {
+        self.options.relay = Some(relay);
+        self
+    }
+
+    /// With [`encoded`](Self::encoded): the batch is stored although its producer's newest one has the same
+    /// sequence, if that one starts at or below this offset.
+    pub fn reusing(mut self, offset: u64) -> Self {
+        self.options.conditions.reuses = Some(offset);
+        self
+    }
+
+    /// With [`sequenced`](Self::sequenced): the batch belongs to its producer's open transaction.
+    pub fn transactional(mut self) -> Self {
+        self.options.conditions.is_transactional = true;
+        self
     }
 }
 
@@ -232,26 +229,6 @@ impl Client {
         PendingBatch { first, count }
     }
 
-    /// The shortest time in which a Kafka producer is assumed to give up, with the nodes' distance.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn producer_timeout(&self) -> Nanos {
-        super::nanos(self.with_distance(Duration::from_nanos(PRODUCER_TIMEOUT_MIN.0)))
-    }
-
-    /// When the latest pause of the process ended, as far as the client has noticed; 0 if there was none.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn resumed_at(&self) -> Nanos {
-        Nanos(self.shared().resumed_at.load(Ordering::Relaxed))
-    }
-
-    /// Changes the reach of the [relayed](Batch::relayed) batches that one sender has queued so far.
-    #[doc(hidden)]
-    pub fn on_sender_event(&self, event: SenderEvent) {
-        self.shared().command(Command::Sender { event, silence_max: self.producer_timeout() });
-    }
-
     /// The sequence that the log's leader expects next from a producer in this epoch.
     ///
     /// # Errors
@@ -272,5 +249,25 @@ impl Client {
             AppendError::SequenceGap { expected } => Ok(expected),
             error => Err(error),
         }
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// The shortest time in which a Kafka producer is assumed to give up, with the nodes' distance.
+    #[must_use]
+    pub fn producer_timeout(&self) -> Nanos {
+        super::nanos(self.with_distance(Duration::from_nanos(PRODUCER_TIMEOUT_MIN.0)))
+    }
+
+    /// When the latest pause of the process ended, as far as the client has noticed; 0 if there was none.
+    #[must_use]
+    pub fn resumed_at(&self) -> Nanos {
+        Nanos(self.shared().resumed_at.load(Ordering::Relaxed))
+    }
+
+    /// Changes the reach of the [relayed](Batch::relayed) batches that one sender has queued so far.
+    pub fn on_sender_event(&self, event: SenderEvent) {
+        self.shared().command(Command::Sender { event, silence_max: self.producer_timeout() });
     }
 }

@@ -67,13 +67,6 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Prepares the client for [relayed](super::Batch::relayed) batches. It counts those that it abandons.
-    #[doc(hidden)]
-    pub fn relay(mut self, abandoned_count: Arc<AtomicU64>) -> Self {
-        self.abandoned_count = Some(abandoned_count);
-        self
-    }
-
     /// Bootstrap addresses, as `host:port`. One reachable node is enough to discover the others.
     /// Surrounding spaces and empty entries are ignored.
     pub fn endpoints<I>(mut self, endpoints: I) -> Self
@@ -174,20 +167,6 @@ impl ClientBuilder {
     /// the one that watches the sockets.
     pub fn busy_poll(mut self, enabled: bool) -> Self {
         self.polling.is_enabled = enabled;
-        self
-    }
-
-    /// Whether the client's task polls for the replies of a polled node in this process. By default it does.
-    #[doc(hidden)]
-    pub fn spins(mut self, enabled: bool) -> Self {
-        self.polling.ignores_shard = !enabled;
-        self
-    }
-
-    /// Sends the reads that any replica may serve to this node.
-    #[doc(hidden)]
-    pub fn prefer_node(mut self, node: NodeId) -> Self {
-        self.preferred = Some(node);
         self
     }
 
@@ -293,5 +272,26 @@ impl ClientBuilder {
             // The driver ended with its runtime, or the request timeout expired.
             Ok(Err(_)) | Err(_) => Err(ConnectError::TimedOut),
         }
+    }
+}
+
+#[doc(hidden)]
+impl ClientBuilder {
+    /// Prepares the client for [relayed](super::Batch::relayed) batches. It counts those that it abandons.
+    pub fn relay(mut self, abandoned_count: Arc<AtomicU64>) -> Self {
+        self.abandoned_count = Some(abandoned_count);
+        self
+    }
+
+    /// Whether the client's task polls for the replies of a polled node in this process. By default it does.
+    pub fn spins(mut self, enabled: bool) -> Self {
+        self.polling.ignores_shard = !enabled;
+        self
+    }
+
+    /// Sends the reads that any replica may serve to this node.
+    pub fn prefer_node(mut self, node: NodeId) -> Self {
+        self.preferred = Some(node);
+        self
     }
 }

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use ringwood_core::catalog::Refusal;
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::caller::{Caller, Failure, Fault, Next};
-use ringwood_core::catalog::{Change, Check, Refusal};
 use ringwood_core::id::{ClusterId, Nanos, NodeId};
 use ringwood_core::lease::Command;
 use ringwood_core::topology::are_foreign;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -362,22 +361,9 @@ impl Calls {
         let ask = async {
             let is_long_poll = matches!(request, Request::WatchLease { .. });
             let channel = self.channel(address, is_long_poll, CONNECT_TIMEOUT).await?;
-            // Release 0.1.1 would report success, because it knows no higher feature level.
-            if let Request::Plan(Some(Change::Upgrade))
-            | Request::Apply { change: Change::Upgrade, .. } = request
-                && let Err(CallError::Refused(it)) =
-                    channel.call::<IgnoredAny>(&Request::Stamp).await?
-                && it.check == Check::Invalid
-            {
-                let reason = format!("the node at {address} runs an older release");
-                let fix = "run the new release on every node first";
-                return Ok(Err(Refusal::new(Check::NotUpgraded, reason, fix).into()));
-            }
             if let Some((id, guard)) = request.as_write() {
                 let stamp = match channel.call(&Request::Stamp).await? {
-                    Ok(stamp) => Some(stamp),
-                    // Release 0.1.1 does not know the request.
-                    Err(CallError::Refused(it)) if it.check == Check::Invalid => None,
+                    Ok(stamp) => stamp,
                     Err(error) => return Ok(Err(error)),
                 };
                 (*id, *guard) = (write_id, lock(caller).on_stamp(clock::now(), stamp));
@@ -388,7 +374,6 @@ impl Calls {
         let result = match ask.await {
             Ok(result) => result.map_err(Fault::Reply),
             Err(error) => Err(match error.kind() {
-                io::ErrorKind::Unsupported => Fault::NoCatalog,
                 io::ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
                     Fault::Denied(error.to_string())
                 }

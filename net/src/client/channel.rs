@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use ringwood_core::catalog::call::{CallError, Request};
 use ringwood_core::catalog::{Check, Refusal};
+use ringwood_core::frame::extension::{self, Received};
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::id::{ClusterId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -51,7 +51,8 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// Connects, without a timeout, and reports to `progress` while it is open. A node of release 0.1.0 gives [`io::ErrorKind::Unsupported`].
+    /// Connects, without a timeout, and reports to `progress` while it is open. A node of an older wire version gives
+    /// [`io::ErrorKind::Unsupported`].
     pub(crate) async fn open(
         address: &str,
         cluster: ClusterId,
@@ -59,15 +60,12 @@ impl Channel {
         progress: Progress,
     ) -> io::Result<Self> {
         let mut connection =
-            Connection::dial(address, cluster, tls, v2::VERSION_7, Duration::MAX, progress).await?;
+            Connection::dial(address, cluster, tls, Duration::MAX, progress).await?;
         let node = connection.receive(|message, _| match message {
             Message::Welcome(welcome) => Some(NodeId(welcome.node.to_native())),
             _ => None,
         });
         let node = node.await?;
-        if !connection.is_v2 {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
         let (requests, received) = mpsc::unbounded_channel();
         let (identity, progress) = (connection.identity, connection.progress.clone());
         tokio::spawn(connection.run(received));
@@ -103,7 +101,7 @@ impl Channel {
         decode: Decoder,
     ) -> io::Result<Result<AnyReply, CallError>> {
         let body = serde_json::to_vec(request)?;
-        if body.len() > v2::CALL_SIZE_MAX {
+        if body.len() > extension::CALL_SIZE_MAX {
             return Ok(Err(too_large().into()));
         }
         self.send(body, decode).await
@@ -135,8 +133,8 @@ impl Connection {
         let mut check = pin!(sleep(Upload::CHECK_INTERVAL));
         loop {
             let waiting_count = waiting.len();
-            while let Some(received) = self.assembler.next_any().map_err(io::Error::other)? {
-                let Received::V2(v2::Message::CallReply(reply)) = received else {
+            while let Some(received) = self.assembler.next().map_err(io::Error::other)? {
+                let Received::Extension(extension::Message::CallReply(reply)) = received else {
                     continue;
                 };
                 let entry = waiting
@@ -169,7 +167,7 @@ impl Connection {
                     }
                     request += 1;
                     waiting.insert(request, (Vec::new(), reply, slot));
-                    let frame = v2::Message::Call(v2::Call { request, body }).frame(self.tag);
+                    let frame = extension::Message::Call(extension::Call { request, body }).frame(self.tag);
                     unsent.extend_from_slice(&dial::encrypt(&mut self.tls, frame));
                 }
                 written = writer.write_buf(&mut unsent), if !unsent.is_empty() => upload.size += written?,

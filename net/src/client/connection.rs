@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::extension::{self, Members, MembersRequest, Received};
 use ringwood_core::frame::greeting::{Hello, Refused, Welcome};
-use ringwood_core::frame::header::{ClusterTag, VERSION};
+use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::refusal::Refusal;
-use ringwood_core::frame::v2::{self, Members, MembersRequest, Received};
 use ringwood_core::frame::writer::FrameWriter;
-use ringwood_core::frame::{Frame, Lane};
+use ringwood_core::frame::{Frame, Lane, version};
 use ringwood_core::id::ClusterId;
 use tokio::io::AsyncWriteExt;
 
@@ -31,8 +32,6 @@ pub struct Connection {
     pub(super) assembler: Assembler<Bytes>,
     pub(super) buffer: BytesMut,
     pub(super) tag: ClusterTag,
-    /// The node has sent a message of wire version 2. One of release 0.1.0 never does.
-    pub(super) is_v2: bool,
     /// The cluster identity that the node has named, or 0.
     pub(super) identity: u64,
     timeout: Duration,
@@ -77,8 +76,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<(Self, Welcome), ConnectionError> {
         let progress = Progress::default();
-        let mut connection =
-            Self::dial(address, cluster, tls, v2::VERSION, timeout, progress).await?;
+        let mut connection = Self::dial(address, cluster, tls, timeout, progress).await?;
         let welcome = connection.receive(|message, _| match message {
             Message::Welcome(body) => Some(Welcome::owned(body)),
             _ => None,
@@ -92,7 +90,6 @@ impl Connection {
         address: &str,
         cluster: ClusterId,
         tls: Option<Tls>,
-        version_max: u8,
         timeout: Duration,
         progress: Progress,
     ) -> Result<Self, ConnectionError> {
@@ -100,8 +97,8 @@ impl Connection {
         let hello = Hello {
             cluster: cluster.0.to_le_bytes(),
             lane: Lane::Client.code(),
-            version_min: VERSION,
-            version_max,
+            version_min: version::CURRENT,
+            version_max: version::CURRENT,
             ..Hello::default()
         };
         let policy = TagPolicy::Exact(tag);
@@ -120,14 +117,13 @@ impl Connection {
             assembler,
             buffer: BytesMut::new(),
             tag,
-            is_v2: false,
             identity: 0,
             timeout,
             progress,
         })
     }
 
-    /// Sends a request of wire version 1. `take` reads the reply, or returns `None` for another message.
+    /// Sends a request. `take` reads the reply, or returns `None` for another message.
     pub async fn call<T>(
         &mut self,
         request: &impl Body,
@@ -137,40 +133,38 @@ impl Connection {
         self.receive(take).await
     }
 
-    /// The node's gossip view. `None` if it speaks only wire version 1.
+    /// The node's gossip view. It is never `None`.
     pub async fn members(&mut self) -> Result<Option<Members>, ConnectionError> {
-        if !self.is_v2 {
-            return Ok(None);
-        }
-        let request = v2::Message::MembersRequest(MembersRequest::default());
+        let request = extension::Message::MembersRequest(MembersRequest::default());
         self.write(request.frame(self.tag)).await?;
         loop {
-            match self.assembler.next_any().map_err(ConnectionError::Garbled)? {
-                Some(Received::V2(v2::Message::Members(members))) => return Ok(Some(members)),
-                Some(Received::V2(_)) => continue,
-                Some(Received::V1(frame)) => return Err(unexpected(frame.message()?)),
+            match self.assembler.next().map_err(ConnectionError::Garbled)? {
+                Some(Received::Extension(extension::Message::Members(members))) => {
+                    return Ok(Some(members));
+                }
+                Some(Received::Extension(_)) => continue,
+                Some(Received::Frame(frame)) => return Err(unexpected(frame.message()?)),
                 None => {}
             }
             self.read().await?;
         }
     }
 
-    /// Passes the next frame of wire version 1 to `take`.
+    /// Passes the next reply to `take`.
     pub(super) async fn receive<T>(
         &mut self,
         take: impl Fn(Message<'_>, &Frame<'_>) -> Option<T>,
     ) -> Result<T, ConnectionError> {
         loop {
-            match self.assembler.next_any().map_err(ConnectionError::Garbled)? {
-                Some(Received::V1(frame)) => {
+            match self.assembler.next().map_err(ConnectionError::Garbled)? {
+                Some(Received::Frame(frame)) => {
                     let message = frame.message()?;
                     return take(message, &frame).ok_or_else(|| unexpected(message));
                 }
-                Some(Received::V2(message)) => {
-                    if let v2::Message::ClusterState(state) = message {
+                Some(Received::Extension(message)) => {
+                    if let extension::Message::ClusterState(state) = message {
                         self.identity = state.identity;
                     }
-                    self.is_v2 = true;
                     continue;
                 }
                 None => {}
@@ -238,7 +232,7 @@ impl ConnectionError {
     pub fn is_denied(&self) -> bool {
         match self {
             Self::Read(error) => is_tls_failure(error),
-            Self::Refused(reason, _) => *reason == u16::from(v2::DENIED),
+            Self::Refused(reason, _) => *reason == u16::from(extension::DENIED),
             _ => false,
         }
     }
@@ -262,6 +256,9 @@ impl From<ConnectionError> for io::Error {
             Closed => ErrorKind::UnexpectedEof.into(),
             Garbled(refusal) | Malformed(refusal) => Self::other(refusal),
             Refused(_, detail) if is_denied => Self::new(ErrorKind::PermissionDenied, detail),
+            Refused(reason, detail) if reason == RefusedReason::UnsupportedVersion.code() => {
+                Self::new(ErrorKind::Unsupported, detail)
+            }
             Refused(_, detail) => Self::other(detail),
             Unexpected => ErrorKind::InvalidData.into(),
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::Kind;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
-use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::extension::Received;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
@@ -159,10 +159,10 @@ async fn await_answer(
         received.extend_from_slice(&chunk);
         assembler.take_released().for_each(drop);
         assembler.push(chunk);
-        match assembler.next_any() {
+        match assembler.next() {
             Ok(None) => {}
-            Ok(Some(Received::V2(_))) => break true,
-            Ok(Some(Received::V1(frame))) => break frame.kind() != Kind::Refused,
+            Ok(Some(Received::Extension(_))) => break true,
+            Ok(Some(Received::Frame(frame))) => break frame.kind() != Kind::Refused,
             Err(_) => break false,
         }
     };

@@ -19,23 +19,24 @@ use ringwood_core::client::{
     NodeReport, Outcome,
 };
 use ringwood_core::frame::Kind;
+use ringwood_core::frame::extension::{Message, Received};
 use ringwood_core::frame::refusal::Refusal;
-use ringwood_core::frame::v2::{Message, Received};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, Offset};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::error::{ConnectError, Failed};
+use super::AppendError;
+use super::error::ConnectError;
 use super::link::{Link, Read};
 use super::open_batch::OpenBatch;
 use super::polling::Polling;
 use super::queue::{Command, LogQueue, Shared};
 use super::read::Update;
 use super::stream::Upload;
-use super::{AppendError, NotCommittedReason};
 use crate::clock;
 use crate::security::freshness::Freshness;
+use ringwood_core::client::AskError;
 
 /// Passes before other tasks of the runtime get a turn.
 const PASS_COUNT: usize = 16;
@@ -44,15 +45,15 @@ const PASS_COUNT: usize = 16;
 enum Waiter {
     Batch(Arc<LogQueue>, Box<OpenBatch>),
     Fetch {
-        answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
+        answer: oneshot::Sender<Result<FetchedBlocks, AskError>>,
         group: GroupId,
         /// The blocks may stay in the node's cache.
         borrows: bool,
         /// It waits for records, or belongs to a reader, which could not continue.
         ends_at_close: bool,
     },
-    Transfer(oneshot::Sender<Result<(), Failed>>),
-    Trim(oneshot::Sender<Result<Offset, Failed>>),
+    Transfer(oneshot::Sender<Result<(), AskError>>),
+    Trim(oneshot::Sender<Result<Offset, AskError>>),
     Survey(oneshot::Sender<Vec<NodeReport>>),
 }
 
@@ -114,7 +115,6 @@ impl Driver {
         if node.is_some() {
             core.trust_first_address();
         }
-        core.enable_v2();
         Self {
             core,
             effects: Effects::new(),
@@ -364,13 +364,7 @@ impl Driver {
 
     /// Performs the queued effects.
     fn perform(&mut self, task: &Waker) {
-        while let Some((effect, error)) = self.effects.take_with_error() {
-            let failed = |cause| match error.as_deref() {
-                Some(AppendError::Denied) => Failed::Denied,
-                Some(AppendError::NotCommitted(NotCommittedReason::Fenced)) => Failed::StaleToken,
-                Some(_) => Failed::Unavailable,
-                None => Failed::Other(cause),
-            };
+        while let Some(effect) = self.effects.take_next() {
             match effect {
                 Effect::Connect { connection, address } => {
                     let link = Link::dial(
@@ -397,7 +391,7 @@ impl Driver {
                     }
                 }
                 Effect::Welcomed => self.on_welcomed(),
-                Effect::Appended { token, outcome } => {
+                Effect::Appended { token, outcome, error } => {
                     if let Some(Waiter::Batch(queue, batch)) = self.waiters.remove(&token) {
                         self.has_settled = true;
                         self.polling.batch_count -= 1;
@@ -413,7 +407,6 @@ impl Driver {
                 }
                 // A send fails only if the caller has dropped the request.
                 Effect::Fetched { token, result } => {
-                    let result = result.map(|fetched| self.effects.take_blocks(token, fetched));
                     if let Some(Waiter::Fetch { answer, group, borrows, .. }) =
                         self.waiters.remove(&token)
                     {
@@ -421,19 +414,19 @@ impl Driver {
                             it.round_trip = self.core.round_trip(group);
                             if borrows { it } else { it.into_owned() }
                         });
-                        let _ = answer.send(result.map_err(failed));
+                        let _ = answer.send(result);
                     } else {
                         self.pass_update(token, result.ok());
                     }
                 }
                 Effect::Transferred { token, result } => {
                     if let Some(Waiter::Transfer(answer)) = self.waiters.remove(&token) {
-                        let _ = answer.send(result.map_err(failed));
+                        let _ = answer.send(result);
                     }
                 }
                 Effect::Trimmed { token, result } => {
                     if let Some(Waiter::Trim(answer)) = self.waiters.remove(&token) {
-                        let _ = answer.send(result.map_err(failed));
+                        let _ = answer.send(result);
                     }
                 }
                 Effect::Surveyed { token, reports } => {
@@ -617,17 +610,17 @@ fn take_frames(
 ) -> Result<(), Refusal> {
     let mut has_frame = false;
     loop {
-        while let Some(received) = link.assembler.next_any()? {
+        while let Some(received) = link.assembler.next()? {
             has_frame = true;
             // The node may pass these records on to a user.
-            if let (Some(node), Received::V1(frame)) = (node, &received)
+            if let (Some(node), Received::Frame(frame)) = (node, &received)
                 && frame.payload().size() > 0
             {
                 node.on_announced(link.access_revision);
             }
             match received {
                 // A shard sends a frame's head as one slice, and then the blocks.
-                Received::V1(frame)
+                Received::Frame(frame)
                     if frame.kind() == Kind::FetchReply
                         && let [_, payload @ ..] = &link.piped[..]
                         && frame.payload().size()
@@ -635,15 +628,15 @@ fn take_frames(
                 {
                     core.step_local(now, connection, &frame, payload, effects);
                 }
-                Received::V1(frame) => {
+                Received::Frame(frame) => {
                     core.step(now, Input::Received { connection, frame }, effects)
                 }
-                Received::V2(message) => {
+                Received::Extension(message) => {
                     if let Message::ClusterState(state) = &message {
                         link.access_revision = state.access_revision;
                     }
                     link.packer.get_or_insert_default();
-                    core.step_v2(connection, message);
+                    core.step_extension(connection, message);
                 }
             }
         }

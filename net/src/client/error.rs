@@ -120,36 +120,6 @@ pub enum FetchError {
     StaleToken,
 }
 
-/// Why a fetch, trim or transfer has no answer.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Failed {
-    Denied,
-    Unavailable,
-    StaleToken,
-    Other(AskError),
-}
-
-impl From<Failed> for FetchError {
-    fn from(failed: Failed) -> Self {
-        match failed {
-            Failed::Denied => Self::Denied,
-            Failed::StaleToken => Self::StaleToken,
-            Failed::Unavailable => Self::Unavailable,
-            Failed::Other(error) => error.into(),
-        }
-    }
-}
-
-impl From<Failed> for TransferError {
-    fn from(failed: Failed) -> Self {
-        match failed {
-            Failed::Denied => Self::Denied,
-            Failed::Unavailable | Failed::StaleToken => AskError::TimedOut.into(),
-            Failed::Other(error) => error.into(),
-        }
-    }
-}
-
 impl FetchError {
     /// Whether the same request may succeed later.
     #[must_use]
@@ -177,6 +147,9 @@ impl From<AskError> for FetchError {
             AskError::BeyondEnd { end_offset } => Self::BeyondEnd { end_offset: end_offset.0 },
             AskError::Trimmed { first_offset } => Self::Trimmed { first_offset: first_offset.0 },
             AskError::Damaged => Self::Damaged,
+            AskError::Unavailable => Self::Unavailable,
+            AskError::Denied => Self::Denied,
+            AskError::StaleToken => Self::StaleToken,
             AskError::NoLeader => Self::NoLeader,
             AskError::Unreachable => Self::Unreachable,
             // The other variants occur only for transfers.
@@ -234,7 +207,10 @@ impl From<AskError> for TransferError {
             AskError::NoLeader => Self::NoLeader,
             AskError::Unreachable => Self::Unreachable,
             // The other variants occur only for fetches and trims.
+            AskError::Denied => Self::Denied,
             AskError::TimedOut
+            | AskError::Unavailable
+            | AskError::StaleToken
             | AskError::BeyondEnd { .. }
             | AskError::Trimmed { .. }
             | AskError::Damaged => Self::TimedOut,

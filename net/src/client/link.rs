@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use ringwood_core::client::LinkFault;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
-use ringwood_core::frame::v2::batch::Packer;
+use ringwood_core::frame::extension::batch::Packer;
 use ringwood_core::id::Nanos;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 

@@ -58,15 +58,15 @@ mod transaction;
 mod trim;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringwood_core::client::{AbortCache, Wish};
 use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::extension::Settings;
 use ringwood_core::frame::refusal::Refusal;
-use ringwood_core::frame::v2::Settings;
 use ringwood_core::id::{GroupId, Nanos, NodeId};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, kept_name, main_name};
 use tokio::sync::oneshot;
@@ -97,7 +97,7 @@ pub use ringwood_core::client::{Cluster as ClusterInfo, LinkFault, LogInfo, Node
 // Inlined, its page would link to the hidden `Status`.
 #[doc(no_inline)]
 pub use ringwood_core::client::NodeReport;
-#[cfg_attr(not(api_check), doc(hidden))]
+#[doc(hidden)]
 pub use ringwood_core::frame::client::Status;
 #[doc(inline)]
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
@@ -133,8 +133,6 @@ struct Handle {
     aborts: Mutex<AbortCache>,
     joining: read::Joining,
     manifests: read::Manifests,
-    /// The cluster is known to have the feature level for fenced trims.
-    fences_trims: AtomicBool,
     next_reader: AtomicU16,
     read_ahead_size: usize,
     shared: Arc<Shared>,
@@ -159,7 +157,6 @@ impl Client {
                 aborts: <_>::default(),
                 joining: <_>::default(),
                 manifests: <_>::default(),
-                fences_trims: <_>::default(),
                 next_reader: <_>::default(),
                 read_ahead_size,
                 shared,
@@ -192,20 +189,6 @@ impl Client {
         let mut cluster = ClusterInfo::clone(&self.shared().cluster());
         cluster.logs.retain(|it| main_name(&it.name).is_none());
         cluster
-    }
-
-    /// The credentials with which it connects.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn tls(&self) -> Option<crate::security::Tls> {
-        self.shared().calls.tls.clone()
-    }
-
-    /// How long the client has [polled](ClientBuilder::busy_poll) without finding work.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn polled_time(&self) -> Duration {
-        Duration::from_nanos(self.shared().polled_ns.load(Ordering::Relaxed))
     }
 
     // ---- writing
@@ -242,18 +225,6 @@ impl Client {
         self.survey(Wish::Status).await
     }
 
-    /// The shards and retention limits of each node, as of the last [`status`](Self::status).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn settings(&self) -> BTreeMap<NodeId, Settings> {
-        let (mut all, cluster) = (self.shared().settings().clone(), self.shared().cluster());
-        for settings in all.values_mut() {
-            let mut is_listed = cluster.logs.iter().map(|it| main_name(&it.name).is_none());
-            settings.log_shards.retain(|_| is_listed.next().unwrap_or(true));
-        }
-        all
-    }
-
     /// Starts a scrub on every node and returns their statuses. Each node verifies its stored data
     /// and repairs corruption from its peers. [`status`](Self::status) shows the progress.
     #[must_use = "a node that does not answer may not start its scrub"]
@@ -277,36 +248,6 @@ impl Client {
             let _ = self.unless_silent(EPOCH_TIMEOUT, self.apply(&change)).await;
         }
         self.confirm_loss(log).await
-    }
-
-    /// Like [`accept_loss`](Self::accept_loss), for a caller that has started the epoch.
-    #[doc(hidden)]
-    pub async fn confirm_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
-        let catalog = (log == CATALOG_NAME).then_some(CATALOG);
-        let group = catalog.or(self.group(log)).ok_or(FetchError::UnknownLog)?;
-        if let Some(kept) = self.group(&kept_name(log)) {
-            self.survey(Wish::AcceptLoss(kept)).await;
-        }
-        Ok(self.survey(Wish::AcceptLoss(group)).await)
-    }
-
-    /// To a request, a node that refuses the connection only looks unreachable.
-    #[doc(hidden)]
-    pub async fn why_unreachable(&self) -> FetchError {
-        let faults = self.status().await.into_iter().map(|it| it.result.err());
-        let faults = faults.collect::<Option<Vec<_>>>().unwrap_or_default();
-        let is_other = |fault: &LinkFault| match fault {
-            LinkFault::Refused { reason, .. } => *reason == Some(RefusedReason::WrongCluster),
-            LinkFault::Garbled(refusal) => matches!(refusal, Refusal::WrongCluster { .. }),
-            fault => matches!(fault, LinkFault::OtherCluster { .. }),
-        };
-        if faults.iter().any(LinkFault::is_denied) {
-            FetchError::Denied
-        } else if faults.iter().any(is_other) {
-            FetchError::OtherCluster
-        } else {
-            FetchError::Unreachable
-        }
     }
 
     async fn survey(&self, wish: Wish) -> Vec<NodeReport> {
@@ -361,6 +302,60 @@ impl Client {
         let _ = result.await;
         self.shared().keeper.releasing.closed().await;
         self.shared().calls.disconnect();
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// The credentials with which it connects.
+    #[must_use]
+    pub fn tls(&self) -> Option<crate::security::Tls> {
+        self.shared().calls.tls.clone()
+    }
+
+    /// How long the client has [polled](ClientBuilder::busy_poll) without finding work.
+    #[must_use]
+    pub fn polled_time(&self) -> Duration {
+        Duration::from_nanos(self.shared().polled_ns.load(Ordering::Relaxed))
+    }
+
+    /// The shards and retention limits of each node, as of the last [`status`](Self::status).
+    #[must_use]
+    pub fn settings(&self) -> BTreeMap<NodeId, Settings> {
+        let (mut all, cluster) = (self.shared().settings().clone(), self.shared().cluster());
+        for settings in all.values_mut() {
+            let mut is_listed = cluster.logs.iter().map(|it| main_name(&it.name).is_none());
+            settings.log_shards.retain(|_| is_listed.next().unwrap_or(true));
+        }
+        all
+    }
+
+    /// Like [`accept_loss`](Self::accept_loss), for a caller that has started the epoch.
+    pub async fn confirm_loss(&self, log: &str) -> Result<Vec<NodeReport>, FetchError> {
+        let catalog = (log == CATALOG_NAME).then_some(CATALOG);
+        let group = catalog.or(self.group(log)).ok_or(FetchError::UnknownLog)?;
+        if let Some(kept) = self.group(&kept_name(log)) {
+            self.survey(Wish::AcceptLoss(kept)).await;
+        }
+        Ok(self.survey(Wish::AcceptLoss(group)).await)
+    }
+
+    /// To a request, a node that refuses the connection only looks unreachable.
+    pub async fn why_unreachable(&self) -> FetchError {
+        let faults = self.status().await.into_iter().map(|it| it.result.err());
+        let faults = faults.collect::<Option<Vec<_>>>().unwrap_or_default();
+        let is_other = |fault: &LinkFault| match fault {
+            LinkFault::Refused { reason, .. } => *reason == Some(RefusedReason::WrongCluster),
+            LinkFault::Garbled(refusal) => matches!(refusal, Refusal::WrongCluster { .. }),
+            fault => matches!(fault, LinkFault::OtherCluster { .. }),
+        };
+        if faults.iter().any(LinkFault::is_denied) {
+            FetchError::Denied
+        } else if faults.iter().any(is_other) {
+            FetchError::OtherCluster
+        } else {
+            FetchError::Unreachable
+        }
     }
 }
 

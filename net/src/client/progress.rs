@@ -138,6 +138,7 @@ impl Links {
     }
 }
 
+#[doc(hidden)]
 impl Client {
     /// Takes the round trips between the nodes from their answers to a survey.
     pub(super) fn note_round_trips<'a>(&self, statuses: impl Iterator<Item = &'a Status>) {
@@ -147,7 +148,6 @@ impl Client {
     }
 
     /// Lengthens a wait that suits a local network by the nodes' distance, as of the last [`status`](Self::status).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_distance(&self, wait: Duration) -> Duration {
         let round_trip = Duration::from_nanos(self.shared().round_trip_ns.load(Relaxed));
@@ -155,7 +155,6 @@ impl Client {
     }
 
     /// Runs `work`, unless no node sends this client anything for `wait`, [with the distance](Self::with_distance).
-    #[doc(hidden)]
     pub fn unless_silent<F: Future>(
         &self,
         wait: Duration,
@@ -165,7 +164,6 @@ impl Client {
     }
 
     /// The same for a client that serves many callers, where only a slow transfer counts as progress.
-    #[doc(hidden)]
     pub fn unless_stalled<F: Future + Unpin>(
         &self,
         wait: Duration,

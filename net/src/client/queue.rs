@@ -18,16 +18,15 @@ use ringwood_core::client::{
 };
 use ringwood_core::client::{AppendError, Message, Options, check_batch};
 use ringwood_core::frame::code::NotCommittedReason;
-use ringwood_core::frame::v2::Settings;
-use ringwood_core::frame::v2::append::Conditions;
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::Settings;
+use ringwood_core::frame::extension::append::Conditions;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, NodeId, Offset};
 use ringwood_core::limits::{APPEND_RECORD_COUNT_MAX, LARGE_FRAGMENT_SIZE};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::calls::Calls;
-use super::error::Failed;
 use super::lease::Keeper;
 use super::open_batch::{OpenBatch, Spares};
 use super::pending::Pending;
@@ -35,6 +34,7 @@ use super::read::Update;
 use super::room::Room;
 use crate::clock;
 use crate::threading::lock;
+use ringwood_core::client::AskError;
 
 /// Overhead charged per submission, so that empty records also count against the queue limit.
 const RECORD_COST: usize = 60;
@@ -228,7 +228,7 @@ pub(super) enum Command {
         reader: u16,
         fails_fast: bool,
         borrows: bool,
-        answer: oneshot::Sender<Result<FetchedBlocks, Failed>>,
+        answer: oneshot::Sender<Result<FetchedBlocks, AskError>>,
     },
     Subscribe {
         group: GroupId,
@@ -239,13 +239,13 @@ pub(super) enum Command {
     Transfer {
         group: GroupId,
         to: NodeId,
-        answer: oneshot::Sender<Result<(), Failed>>,
+        answer: oneshot::Sender<Result<(), AskError>>,
     },
     Trim {
         group: GroupId,
         before: Offset,
         fence: u64,
-        answer: oneshot::Sender<Result<Offset, Failed>>,
+        answer: oneshot::Sender<Result<Offset, AskError>>,
     },
     Survey {
         wish: Wish,

@@ -2,7 +2,7 @@
 //! cannot reach a later log of the same name.
 
 use ringwood_core::client::{Options, Sequencing};
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::GroupId;
 use ringwood_core::log::transactions::{OpenTransaction, Ticket};
 

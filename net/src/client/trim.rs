@@ -1,12 +1,9 @@
 //! Trims, with or without a fencing token.
 
-use std::sync::atomic::Ordering;
-
 use ringwood_core::id::{GroupId, Offset};
-use ringwood_core::topology::Level;
 
 use super::queue::Command;
-use super::{AppendError, CatalogError, Client, FetchError};
+use super::{AppendError, Client, FetchError};
 
 impl Client {
     /// Discards the records before offset `before`. They are no longer served, and every replica
@@ -14,42 +11,25 @@ impl Client {
     /// higher if it was already trimmed further.
     ///
     /// If the handle has a [fencing token](Self::with_token), the trim cannot take effect after a higher one.
-    /// In a compacted log, that must be set with [`fence`](Self::fence), by a user who may trim. Below feature
-    /// level 5, the token is only checked as the trim begins.
+    /// In a compacted log, that must be set with [`fence`](Self::fence), by a user who may trim.
     ///
     /// # Errors
     /// [`FetchError::BeyondEnd`] if `before` is past the committed end, or [`FetchError::StaleToken`]. Retries until
     /// the request timeout; after a timeout or connection error, the trim may still have been applied.
     pub async fn trim(&self, log: &str, before: u64) -> Result<u64, FetchError> {
         let group = self.known_id(log)?;
-        let client = match self.token {
-            0 => self,
-            _ => &self.with_token(Box::pin(self.trim_token(log)).await?),
-        };
-        if let Some(compacted) = client.compacted(log, group) {
+        // A trim of the kept part does not pass through the log that has the token.
+        if self.has_kept_log(log) {
+            Box::pin(self.check_token(log)).await?;
+        }
+        if let Some(compacted) = self.compacted(log, group) {
             return Box::pin(compacted.trim_both(before)).await;
         }
-        let first = client.trim_group(group, before).await?;
-        match client.compacted_below(log, group, first).await? {
+        let first = self.trim_group(group, before).await?;
+        match self.compacted_below(log, group, first).await? {
             Some(compacted) => Box::pin(compacted.trim_both(before)).await,
             None => Ok(first),
         }
-    }
-
-    /// The token to send. It is checked here if the log's leader may not see it.
-    async fn trim_token(&self, log: &str) -> Result<u64, FetchError> {
-        let is_sent = self.handle.fences_trims.load(Ordering::Relaxed)
-            || match self.overview().await {
-                Ok(overview) => Level(overview.level) >= Level::V5,
-                Err(CatalogError::Refused(_)) => false,
-                Err(CatalogError::Closed) => return Err(FetchError::Closed),
-                Err(_) => return Err(FetchError::Unreachable),
-            };
-        self.handle.fences_trims.store(is_sent, Ordering::Relaxed);
-        if !is_sent || self.has_kept_log(log) {
-            self.check_token(log).await?;
-        }
-        Ok(if is_sent { self.token } else { 0 })
     }
 
     /// Fails if this handle has a token, and the log a higher one.
@@ -62,7 +42,7 @@ impl Client {
             Err(AppendError::StaleToken { current }) if current > self.token => {
                 Err(FetchError::StaleToken)
             }
-            Ok(()) | Err(AppendError::StaleToken { .. } | AppendError::NotUpgraded) => Ok(()),
+            Ok(()) | Err(AppendError::StaleToken { .. }) => Ok(()),
             Err(AppendError::Denied) => Err(FetchError::Denied),
             // A read names the cause.
             Err(_) => self.end_offset(log).await.and(Err(FetchError::TimedOut)),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringwood_core::clocks::{CertificateTimes, Clocks, NodeTime, TimeBounds};
 use ringwood_core::id::{NodeId, UnixSeconds};
-use ringwood_core::shard::Event;
+use ringwood_core::shard::Input;
 
 use super::{date_millis, now};
 
@@ -48,9 +48,9 @@ impl NodeClocks {
     }
 
     /// The event that gives a shard the present time.
-    pub(crate) fn event(&self) -> Event<'static> {
+    pub(crate) fn event(&self) -> Input<'static> {
         let (own, bounds) = self.read();
-        Event::Time(own, bounds)
+        Input::Time(own, bounds)
     }
 
     /// See [`NodeTime::log_bounds`].

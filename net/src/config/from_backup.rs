@@ -123,7 +123,7 @@ impl Restored {
 
     /// Makes the directory a node's. All its other files must be durable.
     pub(crate) fn commit(&self, dir: &Path) -> Result<(), ConfigError> {
-        write_new(dir, &self.text, Some(&self.catalog))?;
+        write_new(dir, &self.text, &self.catalog)?;
         fs::remove_file(dir.join(MARKER)).map_err(|error| io(dir, error))
     }
 }

@@ -56,5 +56,5 @@ pub async fn join(
         logs: Vec::new(),
         voters: vec![node.clone()],
     };
-    Ok(write_new(dir, &file.into_text(), Some(&catalog))?)
+    Ok(write_new(dir, &file.into_text(), &catalog)?)
 }

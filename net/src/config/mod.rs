@@ -21,6 +21,7 @@ use crate::disk::owner::Owner;
 pub(crate) mod catalog_file;
 pub(crate) mod from_backup;
 mod join;
+pub(crate) mod migrate;
 mod restore;
 mod shards;
 mod stored;
@@ -72,6 +73,7 @@ pub struct VoterAddress {
 
 /// Why an identity cannot be created or read. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// An invalid name.
     #[error(
@@ -140,7 +142,15 @@ pub enum ConfigError {
         /// The failed check.
         why: String,
     },
-    /// An I/O error, or an unusable setting.
+    /// The directory's state or a setting keeps the node from starting.
+    #[error("{path}: {why}")]
+    Unusable {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause, and what to do.
+        why: String,
+    },
+    /// An I/O error.
     #[error("{path}: {error}")]
     Io {
         /// The file or directory.
@@ -151,9 +161,8 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// A refusal that has no variant of its own, since this released enum cannot grow.
     pub(crate) fn unusable(path: &Path, why: String) -> Self {
-        Self::Io { path: path.to_owned(), error: std::io::Error::other(why) }
+        Self::Unusable { path: path.to_owned(), why }
     }
 }
 
@@ -351,17 +360,6 @@ pub fn init(dir: &Path, layout: &Layout) -> Result<(), ConfigError> {
 /// # Errors
 /// As for [`init`], and `Count` unless there are 1 to [`SHARD_COUNT_MAX`] shards.
 pub fn init_sharded(dir: &Path, layout: &Layout, shard_count: usize) -> Result<(), ConfigError> {
-    init_founder(dir, layout, shard_count, true)
-}
-
-/// Like [`init_sharded`]. Without a catalog, the directory is like one of release 0.1.0.
-#[doc(hidden)]
-pub fn init_founder(
-    dir: &Path,
-    layout: &Layout,
-    shard_count: usize,
-    has_catalog: bool,
-) -> Result<(), ConfigError> {
     layout.check()?;
     layout.check_new()?;
     let placement = Placement::even(shard_count, layout.logs.len()).ok_or(ConfigError::Count {
@@ -369,10 +367,10 @@ pub fn init_founder(
         count: shard_count,
         count_max: SHARD_COUNT_MAX,
     })?;
-    let (format, logs) = shards::encode(&layout.logs, &placement);
+    let logs = shards::encode(&layout.logs, &placement);
     create_empty(dir)?;
     let file = IdentityFile {
-        format: if has_catalog { shards::FORMAT_MAX } else { format },
+        format: shards::FORMAT_MAX,
         cluster: layout.cluster.clone(),
         cluster_id: format!("{:032x}", layout.cluster_id().0),
         node: layout.node.clone(),
@@ -385,7 +383,7 @@ pub fn init_founder(
     let text = file.into_text();
     let mut catalog = Identity::check(dir, text.clone().into_bytes())?.initial_catalog();
     catalog.enable();
-    write_new(dir, &text, has_catalog.then_some(&catalog))
+    write_new(dir, &text, &catalog)
 }
 
 /// Checks a new node's directory, and a founder's layout, without changing anything.
@@ -448,10 +446,9 @@ pub fn holds_node_data(dir: &Path) -> bool {
 }
 
 /// Writes all files of a new directory or none, so that a node cannot start after a failed `init`.
-fn write_new(dir: &Path, identity: &str, catalog: Option<&Catalog>) -> Result<(), ConfigError> {
-    let catalog = catalog.map(Catalog::encode);
-    let mut files: Vec<(&str, &[u8])> =
-        catalog.iter().flat_map(|bytes| CATALOG_FILES.map(|name| (name, &bytes[..]))).collect();
+fn write_new(dir: &Path, identity: &str, catalog: &Catalog) -> Result<(), ConfigError> {
+    let catalog = catalog.encode();
+    let mut files = CATALOG_FILES.map(|name| (name, &catalog[..])).to_vec();
     files.extend([IDENTITY_COPY_FILE, IDENTITY_FILE].map(|name| (name, identity.as_bytes())));
     for (at, (name, bytes)) in files.iter().enumerate() {
         if let Err(error) = write_durably(dir, name, bytes) {

@@ -1,9 +1,8 @@
 //! How a data directory records its shards.
 //!
-//! Shard 0 keeps its files at the root and shard N in `shard-N/`. Without a catalog, one shard means
-//! format 1. With more it writes format 2, in which `logs` also holds the placement:
-//! `["shards=2", "orders@0", "payments@1"]`. Format 2 adds no key, because release 0.1.0 reports an
-//! unknown key as damage before it looks at the format number.
+//! Shard 0 keeps its files at the root and shard N in `shard-N/`. With one shard, `logs` in the identity file has the
+//! founding logs' names. With more, it also holds their placement: `["shards=2", "orders@0", "payments@1"]`. Formats 1 and 2
+//! are these two forms without a catalog.
 
 use ringwood_core::id::{GroupId, ShardId};
 use ringwood_core::placement::Placement;
@@ -26,16 +25,16 @@ pub fn shard_directory(shard: ShardId) -> Option<String> {
     (shard.0 > 0).then(|| format!("shard-{shard}"))
 }
 
-/// The format number and the value of `logs`.
-pub(super) fn encode(names: &[String], placement: &Placement) -> (u32, Vec<String>) {
+/// The value of `logs`.
+pub(super) fn encode(names: &[String], placement: &Placement) -> Vec<String> {
     if placement.shard_count() == 1 {
-        return (1, names.to_vec());
+        return names.to_vec();
     }
     let mut entries = vec![format!("shards={}", placement.shard_count())];
     for (name, group) in names.iter().zip(1..) {
         entries.push(format!("{name}@{}", placement.shard_of(GroupId(group))));
     }
-    (2, entries)
+    entries
 }
 
 /// The log names and their placement; `None` if `entries` is not valid in that format.
@@ -67,9 +66,13 @@ mod tests {
         {
             let names: Vec<String> = (0..log_count).map(|number| format!("l{number}")).collect();
             let placement = Placement::even(shard_count, log_count).unwrap();
-            let (format, entries) = encode(&names, &placement);
-            assert_eq!(format, if shard_count == 1 { 1 } else { 2 });
-            assert_eq!(decode(format, entries), Some((names, placement)));
+            let entries = encode(&names, &placement);
+            for format in [if shard_count == 1 { 1 } else { 2 }, FORMAT_MAX] {
+                assert_eq!(
+                    decode(format, entries.clone()),
+                    Some((names.clone(), placement.clone()))
+                );
+            }
         }
     }
 

@@ -41,7 +41,7 @@ impl Founding {
     }
 
     pub(super) fn initial_catalog(&self) -> Catalog {
-        Catalog::founding(Topology::fixed(
+        Catalog::founding(Topology::founding(
             &self.identity.voters,
             &self.identity.logs,
             &self.placement,

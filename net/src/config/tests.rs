@@ -31,7 +31,10 @@ fn a_failed_init_leaves_no_identity() {
     // Nothing can be renamed over a directory that holds something.
     let held = dir.path().join(IDENTITY_FILE).join("held");
     fs::create_dir_all(&held).expect("a new directory");
-    write_new(dir.path(), "the second one fails", None).expect_err("its name is taken");
+    let other = tempfile::tempdir().expect("a directory");
+    init(other.path(), &layout()).expect("it is empty");
+    let catalog = Founding::read(other.path()).expect("it is initialized").initial_catalog();
+    write_new(dir.path(), "the second one fails", &catalog).expect_err("its name is taken");
     fs::remove_dir_all(dir.path().join(IDENTITY_FILE)).expect("it is there");
     let left: Vec<_> = fs::read_dir(dir.path()).expect("it is there").collect();
     assert!(left.is_empty(), "{left:?}");

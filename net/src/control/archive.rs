@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringwood_core::catalog::Action;
 use ringwood_core::catalog::call::{CallError, Local};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::topology::{Archive, CATALOG, GraceChange, Level};
+use ringwood_core::topology::{Archive, CATALOG, GraceChange};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -96,7 +96,7 @@ impl Control {
 
     /// Learns the run's age from the catalog's voters. If none knows it, all have started, and a run begins.
     pub(super) async fn join_run(&self) -> Result<(), CallError> {
-        if self.archive.run_age().is_some() || self.catalog().topology().level < Level::V5 {
+        if self.archive.run_age().is_some() {
             return Ok(());
         }
         self.catch_up().await?;
@@ -186,8 +186,7 @@ impl Control {
         loop {
             sleep(REPORT_PAUSE).await;
             let topology = self.published();
-            let Some(archive) = topology.archive.as_ref().filter(|_| topology.level >= Level::V4)
-            else {
+            let Some(archive) = topology.archive.as_ref() else {
                 continue;
             };
             let mut is_cut_off = archive.lacks_archive(node);
@@ -200,8 +199,7 @@ impl Control {
             }
             let own = self.catalog().topology().nodes.get(&node).cloned();
             // Only `member set-address` keeps the home. A flag or a file may give a clone its address.
-            let keeps_home = topology.level >= Level::V5
-                && self.catalog().has_set_address(node)
+            let keeps_home = self.catalog().has_set_address(node)
                 && !self.setup.addresses.flags.contains_key(&node);
             if let Some(own) = own.filter(|it| keeps_home && it.address != address) {
                 let (from, to) = (home, self.home_at(&own.address).await);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ringwood_core::catalog::call::Local;
 use ringwood_core::catalog::{Disk, Expiries, Health, Obstacle};
-use ringwood_core::frame::v2::VERSION_6;
 use ringwood_core::id::NodeId;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
@@ -16,7 +15,6 @@ use tokio::time::Instant;
 use super::self_check::not_ready;
 use super::{Control, RETRY_PAUSE};
 use crate::disk::disk_space;
-use crate::event_loop::Caller;
 use crate::gossip::MemberState;
 use crate::security::self_check::Findings;
 use crate::threading::lock;
@@ -33,12 +31,12 @@ type Vitals = (Option<Disk>, Option<Expiries>);
 
 #[derive(Debug, Default)]
 struct Answer {
-    /// `None` if the node did not answer, or runs release 0.1.1.
+    /// `None` if the node did not answer.
     vitals: Option<Vitals>,
     obstacles: Vec<Obstacle>,
     /// Its warnings about outsiders.
     outsiders: Vec<String>,
-    /// `None` if the node did not answer, or runs release 0.1.6 or earlier.
+    /// `None` if the node did not answer.
     findings: Option<Findings>,
     /// When it answered although gossip doubted it, as happens without UDP.
     cleared_at: Option<Instant>,
@@ -186,7 +184,7 @@ impl Control {
         Some(disk)
     }
 
-    pub(super) async fn own_obstacles(&self, caller: Caller) -> BTreeSet<Obstacle> {
+    pub(super) async fn own_obstacles(&self) -> BTreeSet<Obstacle> {
         let shards = self.setup.shards.observations().await;
         let is_disk_full = shards.iter().any(|it| it.state.is_disk_full)
             || self.own_disk().is_some_and(|it| it.available < AVAILABLE_SIZE_MIN);
@@ -196,9 +194,7 @@ impl Control {
             is_journal_full.then_some(Obstacle::JournalFull),
             self.publish_error.borrow().clone().map(Obstacle::NotApplying),
         ];
-        // Release 0.1.4 knows only those.
-        let shards = shards.into_iter().filter(|_| caller.greeting.version >= VERSION_6);
-        let others = shards.flat_map(|it| it.state.obstacles);
+        let others = shards.into_iter().flat_map(|it| it.state.obstacles);
         obstacles.into_iter().flatten().chain(others).collect()
     }
 }

@@ -1,6 +1,5 @@
 //! The duties of the node that leads the catalog. None is unsafe if two nodes do it at once.
 
-use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,6 +44,7 @@ impl Control {
             let term = self.leading.get();
             let duties = async {
                 self.found().await;
+                self.until(|| self.catalog().topology().takes_writes()).await;
                 // A debug build copies this large future into each caller's frame, which overflows the stack.
                 let healing = Box::pin(self.heal());
                 tokio::join!(self.write_snapshots(), self.expire_leases(), healing)
@@ -57,17 +57,12 @@ impl Control {
         }
     }
 
-    /// Writes the first entry, unless a running founder could not read the new formats.
+    /// Writes the first entry, once all running founders are prepared for it.
     async fn found(&self) {
-        while !self.catalog().topology().has_catalog() {
-            let answers = self.ask_all::<Option<u64>>(self.all_nodes(), self.comparison()).await;
-            let is_ready = answers.values().all(|answer| match answer {
-                Ok((_, revision)) => revision.is_some(),
-                Err(error) => error.kind() != ErrorKind::Unsupported,
-            });
-            let level = self.founding_level().await;
+        while !self.catalog().topology().is_founded() {
+            let level = self.mark_running_nodes().await;
             let action = self.catalog().found_at(level, &self.published());
-            if !is_ready || self.propose(clock::random_u64(), action).await.is_err() {
+            if level < Level::OLDEST || self.propose(clock::random_u64(), action).await.is_err() {
                 sleep(4 * RETRY_PAUSE).await;
             }
         }
@@ -79,17 +74,6 @@ impl Control {
                 sleep(RETRY_PAUSE).await;
             }
         }
-    }
-
-    /// The highest level for which this node and all running founders were initialised.
-    async fn founding_level(&self) -> Level {
-        let answers = self.ask_all(self.all_nodes(), Local::MarkLevel(Level::V0)).await;
-        let levels = answers.into_values().filter_map(|answer| match answer {
-            Ok((_, level)) => Some(level),
-            Err(error) => (error.kind() == ErrorKind::InvalidInput).then_some(Level::V1),
-        });
-        let own = self.mark_level(Level::V0).await.unwrap_or(Level::V1);
-        levels.fold(own, Level::min)
     }
 
     async fn write_snapshots(&self) {
@@ -180,7 +164,7 @@ impl Control {
     /// What healing waits for. Only the catalog's leader knows, so this asks the voters.
     pub(super) async fn healing(&self) -> Vec<String> {
         let (topology, mut waits) = (self.published(), Vec::new());
-        if topology.level >= Level::V5 && self.is_healing() {
+        if self.is_healing() {
             let voters = topology.logs[&CATALOG].voters.clone();
             let asking = self.ask_each::<Vec<String>, _>(voters, Local::Healing, |_, answer| {
                 waits.extend(answer.into_iter().flat_map(|it| it.1));

@@ -107,31 +107,6 @@ impl Leaderships {
 }
 
 impl LeadershipWatch {
-    /// Whether the node leads a log now.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn leads(&self, log: &str) -> bool {
-        self.current.borrow().values().any(|(name, _)| name == log)
-    }
-
-    /// `None` unless the node leads the log now.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(&self, log: GroupId) -> Option<OwnLeadership> {
-        self.current.borrow().get(&log).map(|(_, own)| *own)
-    }
-
-    /// Waits until [`leads`](Self::leads) has this result.
-    #[doc(hidden)]
-    pub async fn until_leads(&self, log: &str, leads: bool) {
-        let mut changes = self.current.clone();
-        while self.leads(log) != leads {
-            if changes.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-
     /// Waits for changes since the previous call; losses come first. The first call reports all logs
     /// that the node leads. Returns `None` once the node has stopped and every loss is reported.
     /// Cancel safe, and works on any executor.
@@ -150,5 +125,30 @@ impl LeadershipWatch {
             }));
         }
         Some(changes)
+    }
+}
+
+#[doc(hidden)]
+impl LeadershipWatch {
+    /// Whether the node leads a log now.
+    #[must_use]
+    pub fn leads(&self, log: &str) -> bool {
+        self.current.borrow().values().any(|(name, _)| name == log)
+    }
+
+    /// `None` unless the node leads the log now.
+    #[must_use]
+    pub fn of(&self, log: GroupId) -> Option<OwnLeadership> {
+        self.current.borrow().get(&log).map(|(_, own)| *own)
+    }
+
+    /// Waits until [`leads`](Self::leads) has this result.
+    pub async fn until_leads(&self, log: &str, leads: bool) {
+        let mut changes = self.current.clone();
+        while self.leads(log) != leads {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 }

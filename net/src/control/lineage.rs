@@ -10,7 +10,7 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,6 +30,7 @@ use crate::clock;
 use crate::config::{Addresses, Identity};
 use crate::event_loop::Command;
 use crate::security::Tls;
+use crate::threading::block_on_new_thread;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest name in DNS. An address can come from another node.
@@ -246,8 +247,6 @@ impl Control {
         let mut histories = Vec::new();
         let on_answer = |node, answer: io::Result<(String, Option<Lineage>)>| match answer {
             Ok((_, peer)) if self.catalog().shares_history(peer.as_ref()) => {}
-            // An older release cannot tell.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
             Err(error) => {
                 open.push(node);
                 objections.extend(objection_in(Err(error)).map(|it| (node, it)));
@@ -351,18 +350,7 @@ pub(crate) fn ask_before_start(
         }
         None
     };
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let reason = runtime.block_on(ask_all);
-        // A lookup of a lost node's name may still block.
-        runtime.shutdown_background();
-        Ok(reason)
-    };
-    // The caller's thread may belong to another runtime.
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, run)?;
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    block_on_new_thread(ask_all)
 }
 
 /// With TLS, the nodes take no request from a node that they have removed, so their denial is the answer.

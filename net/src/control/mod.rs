@@ -11,7 +11,8 @@
 //! | `publish` | stores each new topology, passes it to the shards, and reports their progress |
 //! | `access` | passes users and rights to the ports, and fetches revocations that peers announce |
 //! | `propose` | commits an entry and waits for its result |
-//! | `writes` | executes clients' changes, lease commands and upgrades |
+//! | `writes` | executes clients' changes and lease commands |
+//! | `level` | raises an older cluster to the lowest level that takes writes, and executes upgrades |
 //! | `lead` | what only the catalog's leader does: snapshots, lease expiry, replacing dead nodes |
 //! | `archive` | starts the thread of tiered storage, and reports its state |
 //! | `archive_checks` | checks a store before the archive is changed |
@@ -29,6 +30,7 @@ mod disks;
 mod follow;
 mod lead;
 pub(crate) mod leadership;
+mod level;
 mod lineage;
 mod propose;
 mod publish;
@@ -49,7 +51,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringwood_core::catalog::unguarded::Stamps;
 use ringwood_core::catalog::{Catalog, FollowError, Follower, Outcome, Refusal};
 use ringwood_core::id::{GroupId, NodeId, ShardId};
 use ringwood_core::shard::{ColdRead, ColdResult};
@@ -64,7 +65,6 @@ use self::leadership::Leaderships;
 pub(crate) use self::lineage::ask_before_start;
 use crate::client::progress::Links;
 use crate::client::{Client, loopback};
-use crate::clock;
 use crate::config::{Addresses, Identity};
 use crate::event_loop::{Command, ShardEvent};
 use crate::gossip::MemberState;
@@ -171,7 +171,6 @@ struct Control {
     storing_since: Cell<Option<Instant>>,
     /// Requests that wait for the result of their entry.
     waiters: RefCell<Waiters>,
-    stamps: RefCell<Stamps>,
     disks: disks::Disks,
     links: Links,
     /// Held while a snapshot is fetched.
@@ -270,7 +269,6 @@ impl Control {
             publish_error: RefCell::default(),
             storing_since: Cell::default(),
             waiters: RefCell::default(),
-            stamps: RefCell::default(),
             disks: Default::default(),
             links: Links::default(),
             pulling: Default::default(),
@@ -348,32 +346,32 @@ impl Control {
 
     /// Never ends. Each task is boxed, because a debug build copies a future several times on the stack.
     async fn maintain(self: &Rc<Self>) {
-        let use_log = async {
-            self.until(|| self.published().logs.contains_key(&CATALOG)).await;
+        let write = async {
+            Box::pin(self.raise_level()).await;
             tokio::join!(
-                Box::pin(self.follow()),
-                Box::pin(self.compare()),
-                Box::pin(self.ask_for_time()),
-                Box::pin(self.fetch_revocations()),
-                Box::pin(self.report()),
-                Box::pin(self.share_unstored()),
-                Box::pin(self.announce()),
+                Box::pin(self.confirm_settings()),
                 Box::pin(self.record_copies()),
-                Box::pin(self.lead()),
                 Box::pin(self.archive()),
                 Box::pin(self.clean())
             );
         };
         tokio::join!(
             Box::pin(self.admit_users()),
-            Box::pin(self.confirm_settings()),
             Box::pin(self.publish()),
             Box::pin(self.warn_of_settings()),
             Box::pin(self.watch_lineage()),
             Box::pin(self.report_outsiders()),
             Box::pin(self.compare_certificates()),
             Box::pin(self.measure_set_aside()),
-            use_log
+            Box::pin(self.follow()),
+            Box::pin(self.compare()),
+            Box::pin(self.ask_for_time()),
+            Box::pin(self.fetch_revocations()),
+            Box::pin(self.report()),
+            Box::pin(self.share_unstored()),
+            Box::pin(self.announce()),
+            Box::pin(self.lead()),
+            write
         );
     }
 
@@ -399,7 +397,6 @@ impl Control {
 
     fn notify(&self) {
         self.publish_access();
-        self.stamps.borrow_mut().record(self.catalog().stamp(clock::now()));
         self.shared.cleaning.follow(&self.catalog());
         self.shared.last_backup.store(last_backup(&self.catalog()), Ordering::Relaxed);
         let handovers = self.catalog().leases().handovers();

@@ -4,7 +4,7 @@ use ringwood_core::catalog::call::{CallError, NO_QUORUM};
 use ringwood_core::catalog::{Action, Outcome, Refusal};
 use ringwood_core::frame::code::NotCommittedReason;
 use ringwood_core::limits::RECORD_SIZE_MAX;
-use ringwood_core::topology::CATALOG_NAME;
+use ringwood_core::topology::{AWAITS_LEVEL, CATALOG_NAME};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -66,18 +66,18 @@ impl Control {
 
     /// Waits until the catalog has started.
     pub(super) async fn started(&self) -> Result<(), CallError> {
-        if !self.catalog().is_enabled() {
-            return Err(Refusal::not_upgraded().into());
-        }
-        self.within(self.until(|| self.catalog().topology().has_catalog() && self.is_attached()))
+        self.within(self.until(|| self.catalog().topology().is_founded() && self.is_attached()))
+            .await
+    }
+
+    /// Waits until the cluster takes writes.
+    pub(super) async fn writable(&self) -> Result<(), CallError> {
+        self.within(self.until(|| self.catalog().topology().takes_writes() && self.is_attached()))
             .await
     }
 
     /// Waits until this node has applied every entry that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), CallError> {
-        if !self.catalog().is_enabled() {
-            return Ok(());
-        }
         let mut is_behind = false;
         let wait = async {
             self.started().await?;
@@ -112,10 +112,8 @@ impl Control {
     }
 
     fn unavailable(&self) -> CallError {
-        self.unavailable_because(if self.is_following.get() && !self.catalog().topology().has_catalog() {
-            "the catalog has not started; upgrade every node, then run 'ringwood cluster upgrade'"
-        } else {
-            NO_QUORUM
-        })
+        let catalog = self.catalog();
+        let awaits_level = catalog.topology().is_founded() && !catalog.topology().takes_writes();
+        self.unavailable_because(if awaits_level { AWAITS_LEVEL } else { NO_QUORUM })
     }
 }

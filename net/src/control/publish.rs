@@ -9,12 +9,11 @@ use ringwood_core::catalog::call::CallError;
 use ringwood_core::catalog::{Action, in_sync_warning};
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::INFO_LABEL;
-use ringwood_core::topology::{CATALOG, Topology};
 use tokio::time::{Instant, sleep};
 
 use super::{Control, RETRY_PAUSE, TIMEOUT};
 use crate::clock;
-use crate::config::{self, catalog_file};
+use crate::config::catalog_file;
 use crate::shards::Shards;
 
 /// Topics that are named at once, which leaves room in the queue of notices.
@@ -49,10 +48,8 @@ impl Control {
 
     /// Lets retention and compaction begin. Their settings may have changed while the node was down, and so may its clock.
     pub(super) async fn confirm_settings(&self) {
-        if self.published().has_catalog() {
-            self.await_catalog().await;
-            self.await_time().await;
-        }
+        self.await_catalog().await;
+        self.await_time().await;
         let revision = self.catalog().settings_revision();
         self.shared.cleaning.confirm_settings(revision);
         self.setup.shards.confirm_settings(revision);
@@ -60,7 +57,6 @@ impl Control {
 
     /// Stores each new topology, and then gives it to the shards.
     pub(super) async fn publish(&self) {
-        let key = |topology: &Topology| (topology.revision, topology.logs.contains_key(&CATALOG));
         let mut was_member = true;
         loop {
             let is_member = self.published().nodes.contains_key(&self.me());
@@ -68,18 +64,14 @@ impl Control {
                 let text = "this node was removed from the cluster; stop it, and keep its directory until 'ringwood status' reports healthy";
                 self.setup.notices.report(format!("{INFO_LABEL}{text}"));
             }
-            self.until(|| key(self.catalog().topology()) != key(&self.published())).await;
+            self.until(|| self.revision() != self.published().revision).await;
             let catalog = self.catalog().clone();
             self.shared.racks.send_replace(catalog.racks());
             *crate::threading::lock(&self.shared.rack_risks) = catalog.rack_risks().into();
             let topology = Arc::new(self.setup.addresses.apply(&catalog));
             let era = catalog.era();
-            let is_first = !self.published().logs.contains_key(&CATALOG);
             let store = move |dir: &Path, shards: &Shards| {
                 catalog_file::write(dir, &catalog).map_err(|it| it.to_string())?;
-                if is_first {
-                    config::raise_format(dir, topology.level).map_err(|it| it.to_string())?;
-                }
                 shards.set_topology(Arc::clone(&topology)).map_err(|it| it.to_string())?;
                 Ok(topology)
             };
@@ -184,7 +176,7 @@ impl Control {
 
     /// Tells the catalog if this node was started with another address or rack.
     pub(super) async fn announce(&self) {
-        self.until(|| self.catalog().topology().has_catalog()).await;
+        self.until(|| self.catalog().topology().is_founded()).await;
         while let Some(action) = self.announcement(false)
             && self.propose(clock::random_u64(), action).await.is_err()
         {

@@ -9,9 +9,8 @@ use bytes::Bytes;
 use ringwood_core::catalog::access::{Need, Principal, Resource, Right, UserReply};
 use ringwood_core::catalog::call::{CallError, Local, Request};
 use ringwood_core::catalog::{Change, Check, Operation, OperationState, Overview, Refusal};
-use ringwood_core::frame::v2::{
-    CALL_REPLY_SIZE_MAX, Call, CallReply, Message, VERSION_5, VERSION_6, VERSION_7,
-};
+use ringwood_core::frame::extension::{CALL_REPLY_SIZE_MAX, Call, CallReply, Message};
+use ringwood_core::frame::version;
 use ringwood_core::lease::{LeaseInfo, Until};
 use ringwood_core::topology::{CATALOG, Level};
 use serde::Serialize;
@@ -40,11 +39,16 @@ impl Control {
         let mut json = Bytes::from(call.body);
         let data = json.split_off(json.iter().position(|it| *it == 0).unwrap_or(json.len()));
         let result = match serde_json::from_slice(&json) {
-            Ok(request) => self.dispatch_unguarded(caller, sender, request, data).await,
+            Ok(request) => self.dispatch(caller, sender, request, data).await,
             Err(error) => {
                 let reason =
                     format!("the node does not understand the request: {:.200}", error.to_string());
-                Err(Refusal::new(Check::Invalid, reason, "upgrade the node").into())
+                Err(Refusal::new(
+                    Check::Invalid,
+                    reason,
+                    "upgrade the older of the client and the node",
+                )
+                .into())
             }
         };
         let body = result
@@ -60,42 +64,6 @@ impl Control {
         }
     }
 
-    /// Gives a guard to a write of a 0.1.1 client. Other requests pass unchanged.
-    async fn dispatch_unguarded(
-        self: &Rc<Self>,
-        caller: Caller,
-        sender: Principal,
-        mut request: Request,
-        data: Bytes,
-    ) -> Result<Vec<u8>, CallError> {
-        let is_join = matches!(request, Request::Apply { change: Change::Register { .. }, .. });
-        let too_old = |release| {
-            let reason = "the joining node runs an older release than the cluster";
-            let fix = format!("install {release} or later on it");
-            Err(Refusal::new(Check::NotUpgraded, reason, fix).into())
-        };
-        let level = self.catalog().topology().level;
-        // It would write a directory that no release opens.
-        if is_join && level >= Level::V6 && caller.greeting.version < VERSION_7 {
-            return too_old("0.1.7");
-        }
-        if is_join && level >= Level::V5 && caller.greeting.version < VERSION_6 {
-            return too_old("0.1.5");
-        }
-        let Some((id, guard @ None)) = request.as_write() else {
-            return self.dispatch(caller, sender, request, data).await;
-        };
-        if is_join && level >= Level::V2 {
-            return too_old("0.1.2");
-        }
-        let origin = caller.origin(*id);
-        *guard = Some(self.stamps.borrow().guard(clock::now(), origin));
-        self.dispatch(caller, sender, request, data).await.map_err(|error| {
-            let stamp = self.catalog().stamp(clock::now());
-            self.stamps.borrow_mut().on_failure(stamp, origin, error)
-        })
-    }
-
     async fn dispatch(
         self: &Rc<Self>,
         caller: Caller,
@@ -103,6 +71,22 @@ impl Control {
         request: Request,
         data: Bytes,
     ) -> Result<Vec<u8>, CallError> {
+        // An older program drops the fields of the catalog that it does not know. It would back up wider rights, or write
+        // a directory that no release opens.
+        let copies_catalog = matches!(
+            request,
+            Request::Local(Local::Snapshot)
+                | Request::Apply { change: Change::Register { .. }, .. }
+        );
+        if copies_catalog && caller.version < version::CURRENT {
+            let reason = "this program runs an older release than the cluster";
+            return Err(Refusal::new(
+                Check::NotUpgraded,
+                reason,
+                "install 0.1.7 or later on this host",
+            )
+            .into());
+        }
         let mut actor = Actor::native(Some(&sender), caller.address);
         if let Request::Apply { kafka_client: Some(client), .. } = &request
             && self.catalog().policy().allows(&sender, Need::Node)
@@ -189,15 +173,14 @@ impl Control {
                 encode(&self.catalog().empty_plan(&health))
             }
             Request::Plan(Some(change)) => {
-                if change != Change::Upgrade {
-                    self.catch_up().await?;
-                }
+                self.writable().await?;
+                self.catch_up().await?;
                 Box::pin(self.check_archive(&change, true)).await?;
                 encode(&self.plan(&change).await?)
             }
             Request::CheckRight(..) => encode(&()),
             Request::Stamp => encode(&self.catalog().stamp(clock::now())),
-            Request::Apply { id, guard: Some(guard), change, if_version, .. } => {
+            Request::Apply { id, guard, change, if_version, .. } => {
                 let author =
                     Author { name: principal.author(), actor: Some(actor), authorise: &authorise };
                 let before = self.revision();
@@ -212,9 +195,6 @@ impl Control {
                 }
                 encode(&accepted)
             }
-            Request::Apply { guard: None, .. } | Request::Lease { guard: None, .. } => {
-                unreachable!("`dispatch_unguarded` adds a guard")
-            }
             Request::Operation(id) => {
                 let operation = self.operation(id).await?;
                 policy.check_operation(&principal, &operation)?;
@@ -226,7 +206,7 @@ impl Control {
                 self.ask_all::<()>(self.all_nodes(), Local::BalanceLeaders).await;
                 encode(&())
             }
-            Request::Lease { id, guard: Some(guard), command } => {
+            Request::Lease { id, guard, command } => {
                 let author = Author { name: None, actor: None, authorise: &authorise };
                 encode(&self.lease(&author, id, guard, &command).await?)
             }
@@ -258,18 +238,11 @@ impl Control {
             Local::Disk => return Ok(encode(&self.own_disk())),
             Local::Vitals => return Ok(encode(&(self.own_disk(), self.setup.security.expiries()))),
             Local::Sizes => return Ok(encode(&self.own_sizes().await)),
-            Local::Obstacles => return Ok(encode(&self.own_obstacles(caller).await)),
+            Local::Obstacles => return Ok(encode(&self.own_obstacles().await)),
             Local::Elections => return Ok(encode(&self.setup.shards.elections().await)),
             Local::Timings => return Ok(encode(&self.setup.shards.timings().await)),
             Local::Snapshot => {
                 self.started().await?;
-                // An older client drops the fields that it does not know, and would back up wider rights.
-                if caller.greeting.version < VERSION_5 && self.catalog().policy().needs_level_4() {
-                    let reason = "this client is too old to copy the cluster's revoked certificates \
-                        and its topic, exact or describe grants";
-                    let fix = "install 0.1.4 or later on this host";
-                    return Err(Refusal::new(Check::Invalid, reason, fix).into());
-                }
                 return Ok(encode(&*self.catalog()));
             }
             Local::Compare { revision, address, lineage, sender } => {
@@ -288,16 +261,11 @@ impl Control {
                     let control = Rc::clone(self);
                     spawn_local(async move { control.pull_if_behind(revision, &address).await });
                 }
-                return Ok(encode(
-                    &self.published().logs.contains_key(&CATALOG).then(|| self.revision()),
-                ));
+                return Ok(encode(&Some(self.revision())));
             }
             Local::AwaitRevision(revision) => self.await_applied(revision).await?,
-            Local::EnableCatalog => {
-                self.follower.borrow_mut().enable();
-                self.notify();
-                self.within(self.until(|| self.published().logs.contains_key(&CATALOG))).await?;
-            }
+            // A node has its catalog from its start.
+            Local::EnableCatalog => {}
             Local::MarkLevel(level) => return Ok(encode(&self.mark_level(level).await?)),
             Local::Lineage => return Ok(encode(&self.own_lineage())),
             Local::Refuses(lineage) => {
@@ -309,9 +277,6 @@ impl Control {
             Local::BalanceLeaders => self.setup.shards.rebalance(),
             Local::ProbeArchive(location, id) => {
                 return Ok(encode(&archive::probe(&location, id, self.me()).await.err()));
-            }
-            Local::FindMarker(location, id, number) => {
-                return Ok(encode(&archive::find_marker(&location, id, number).await));
             }
             Local::FindObject(location, path, size) => {
                 return Ok(encode(&self.archive.find(location, path, size).await));

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ringwood_core::catalog::call::{CallError, Local, Request};
-use ringwood_core::catalog::{Change, Check, Disk, Expiries, Health, Obstacle, Operation};
+use ringwood_core::catalog::{Change, Disk, Expiries, Health, Obstacle, Operation};
 use ringwood_core::id::{ClusterId, GroupId, Index, NodeId};
 use ringwood_core::topology::{KAFKA_GROUPS_LOG, ReplicaSummary, are_foreign, topic_of};
 use tokio::sync::Notify;
@@ -57,7 +57,7 @@ pub(super) async fn ask(
 ) -> io::Result<(String, AnyReply)> {
     let (progress, began) = (links.progress.part(), Instant::now());
     let limit = match request {
-        Local::FindObject(..) | Local::FindMarker(..) | Local::ProbeArchive(..) => STORE_TIMEOUT,
+        Local::FindObject(..) | Local::ProbeArchive(..) => STORE_TIMEOUT,
         Local::Refuses(_) => OBJECTION_TIMEOUT,
         _ => TIMEOUT,
     };
@@ -81,13 +81,7 @@ pub(super) async fn ask(
                 (Ok(channel), address) if channel.node == node => {
                     lock(&links.dial_times).insert(node, began.elapsed());
                     let answer = channel.call_any(&Request::Local(request), decode).await?;
-                    let answer = answer.map_err(|error| match error {
-                        // An older release does not know the request.
-                        CallError::Refused(it) if it.check == Check::Invalid => {
-                            io::ErrorKind::InvalidInput
-                        }
-                        _ => io::ErrorKind::TimedOut,
-                    });
+                    let answer = answer.map_err(|_| io::ErrorKind::TimedOut);
                     return Ok((address, answer?));
                 }
                 (Ok(_), _) => {}

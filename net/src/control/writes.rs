@@ -1,19 +1,16 @@
-//! Executes changes, lease commands and upgrades. `ringwood_core::catalog::request` has the rules.
-
-use std::collections::BTreeSet;
+//! Executes changes and lease commands. `ringwood_core::catalog::request` has the rules.
 
 use ringwood_core::catalog::call::{Accepted, CallError, Local};
 use ringwood_core::catalog::request::{Guard, Intent, Prepared, verdict};
-use ringwood_core::catalog::{Change, Health, Outcome, Plan, Refusal};
-use ringwood_core::id::{Nanos, NodeId};
+use ringwood_core::catalog::{Change, Outcome, Plan, Refusal};
+use ringwood_core::id::Nanos;
 use ringwood_core::lease::{Answer, Command};
-use ringwood_core::topology::{CATALOG, Level};
+use ringwood_core::topology::Level;
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
 use super::{Control, TIMEOUT};
 use crate::clock;
-use crate::config;
 use crate::security::audit::{Actor, CHANGE_SIZE_MAX, Kind};
 
 /// How often a change is planned again because another one came first.
@@ -38,7 +35,7 @@ impl Control {
         intent: Intent<'_>,
     ) -> Result<(Plan, Outcome), CallError> {
         // Nothing may wait between the check of the deadline and the proposal.
-        self.started().await?;
+        self.writable().await?;
         self.within(self.client()).await?;
         for attempt in 0..REPLAN_COUNT_MAX {
             let prepared = self.catalog().prepare(clock::now(), id, guard, intent);
@@ -109,10 +106,11 @@ impl Control {
         change: &Change,
         if_version: Option<u64>,
     ) -> Result<Accepted, CallError> {
+        self.writable().await?;
+        self.catch_up().await?;
         if *change == Change::Upgrade {
             return self.upgrade(author, id, guard).await;
         }
-        self.catch_up().await?;
         Box::pin(self.check_archive(change, false)).await?;
         let health = self.health(Some(change)).await;
         let _planning = self.await_turn(guard).await?;
@@ -170,57 +168,5 @@ impl Control {
             health.down.extend(self.below_latest(Local::LatestLevel).await);
         }
         Ok(self.catalog().plan(change, &health)?.0)
-    }
-
-    /// Starts the catalog if there is none, marks every directory, and commits the level. Each step may
-    /// be repeated.
-    async fn upgrade(
-        &self,
-        author: &Author<'_>,
-        id: u64,
-        guard: Guard,
-    ) -> Result<Accepted, CallError> {
-        let plan = self.plan(&Change::Upgrade).await?;
-        guard.check_deadline(clock::now())?;
-        if !self.catalog().topology().has_catalog() {
-            self.ask_all::<()>(self.all_nodes(), Local::EnableCatalog).await;
-        }
-        let started = self.catch_up().await.and(self.started().await);
-        started.map_err(|_| CallError::Unknown)?;
-        (author.authorise)()?;
-        // The entry is planned for this state, so it is refused if another node registers meanwhile.
-        let catalog = self.catalog().clone();
-        let mut health = Health::default();
-        if catalog.topology().level < Level::LATEST {
-            health.down = self.below_latest(Local::MarkLevel(Level::LATEST)).await;
-        }
-        if let (_, Some(action)) = catalog.plan(&Change::Upgrade, &health)?
-            && let Err(refusal) = self.commit(author.name.clone(), id, action).await?
-            && self.catalog().topology().level < Level::LATEST
-        {
-            return Err(refusal.into());
-        }
-        Ok(Accepted::new(plan, None, self.revision()))
-    }
-
-    /// Returns the nodes that answer with a lower level than the latest, or do not know the request.
-    async fn below_latest(&self, request: Local) -> BTreeSet<NodeId> {
-        let mut answers = self.ask_all::<Level>(self.all_nodes(), request).await;
-        answers
-            .retain(|_, answer| !answer.as_ref().is_ok_and(|(_, level)| *level >= Level::LATEST));
-        answers.into_keys().collect()
-    }
-
-    /// See [`Local::MarkLevel`].
-    pub(super) async fn mark_level(&self, level: Level) -> Result<Level, CallError> {
-        if !self.published().logs.contains_key(&CATALOG) {
-            return Ok(Level::V0);
-        }
-        // Two requests must not write the files at once.
-        let _planning = self.planning.lock().await;
-        let level = level.min(Level::LATEST);
-        let marked = self
-            .on_disk(move |dir, _| config::raise_format(dir, level).map_err(|it| it.to_string()));
-        marked.await.map_err(CallError::Unavailable)
     }
 }

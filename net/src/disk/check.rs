@@ -123,7 +123,10 @@ fn journal_damage(dir: &Path, node_tag: u32, record: &[u8]) -> io::Result<Option
         let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
     }
     Ok(match result {
-        Ok(it) if it.doubt.is_any() || it.groups.values().any(|it| it.doubt.is_any()) => {
+        Ok(it)
+            if it.possible_loss.is_any()
+                || it.groups.values().any(|it| it.possible_loss.is_any()) =>
+        {
             it.findings.iter().find_map(|finding| match finding {
                 Finding::Salvaged { lsn } | Finding::Gap { from: lsn, .. } => {
                     Some(ring.locate(*lsn))

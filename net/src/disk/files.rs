@@ -18,7 +18,6 @@ use crate::disk::check::Checker;
 use crate::disk::overlay::packs::queue::PackQueue;
 use crate::disk::overlay::shared::workers::SharedWorkers;
 use crate::disk::sharer::{Done, Sharer};
-use crate::disk::sweep::Sweeper;
 use crate::disk::{self, Calibration, Directory, DiskError, Packs, SegmentWrite, StoredTogether};
 use crate::ring::{Family, File, IoError, Waker, WriteMode};
 use crate::threading::Worker;
@@ -46,7 +45,6 @@ pub(crate) struct Files {
     is_storing: bool,
     pub(crate) sharer: Sharer,
     pub(crate) shared: SharedWorkers,
-    sweeper: Sweeper,
     pub(crate) checker: Checker,
     pub(crate) packer: PackQueue,
     rebuilder: Worker<RebuildRequest, RebuildDone>,
@@ -183,7 +181,6 @@ impl Files {
         );
         let sharer = Sharer::start(&directory, Arc::clone(&shared), &waker);
         let workers = SharedWorkers::start(&directory, &shared, &waker);
-        let sweeper = Sweeper::start(Arc::clone(&directory), waker.clone());
         let packer = PackQueue::start(Arc::clone(&directory), packs, waker.clone());
         let remover = start_remover(Arc::clone(&directory), shared, waker);
         Ok(Self {
@@ -193,7 +190,6 @@ impl Files {
             is_storing: false,
             sharer: sharer.map_err(OpenError::Thread)?,
             shared: workers.map_err(OpenError::Thread)?,
-            sweeper: sweeper.map_err(OpenError::Thread)?,
             checker: checker.map_err(OpenError::Thread)?,
             packer: packer.map_err(OpenError::Thread)?,
             rebuilder: rebuilder.map_err(OpenError::Thread)?,
@@ -283,7 +279,6 @@ impl Files {
         match &done {
             Done::Replaced(slot, Ok(file)) => {
                 self.journal[*slot as usize] = file.clone();
-                self.sweeper.on_replaced();
             }
             Done::Replaced(_, Err(error)) | Done::MadeFree(_, Err(error)) => {
                 self.free_descriptors(error)
@@ -336,7 +331,6 @@ impl Files {
             self.free_descriptors(error);
         }
         if let Some(key) = done.replaced {
-            self.sweeper.on_deleted();
             self.shared.on_changed();
             let (group, number) = key;
             let is_old = |segment: &Segment| {
@@ -372,7 +366,7 @@ impl Files {
     /// Queues the files of deleted logs that an earlier process left behind.
     pub(crate) fn remove_deleted_logs(&mut self, topology: &Topology) -> Result<(), DiskError> {
         for group in self.directory.groups()? {
-            if topology.has_catalog() && topology.is_deleted(group) {
+            if topology.is_founded() && topology.is_deleted(group) {
                 self.remove_replica(group, u32::MAX);
             }
         }
@@ -383,7 +377,6 @@ impl Files {
     pub(crate) fn on_removed(&mut self, now: Nanos) -> Result<(), DiskError> {
         if let Some(((group, below), removed)) = self.remover.take() {
             self.is_removing = false;
-            self.sweeper.on_deleted();
             self.shared.on_changed();
             match removed {
                 Err(error) if error.shortage().is_some() => {
@@ -405,7 +398,6 @@ impl Files {
             self.removal_at = None;
             self.remove_next();
         }
-        self.sweeper.advance(now);
         Ok(())
     }
 

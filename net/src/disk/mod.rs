@@ -38,7 +38,6 @@ mod segments;
 pub(crate) mod set_aside;
 pub(super) mod sharer;
 mod split_read;
-mod sweep;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};

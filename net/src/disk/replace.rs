@@ -22,9 +22,9 @@ use super::{
 const COMPLETE: &str = ".complete";
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
+#[doc(hidden)]
 impl Directory {
     /// Makes a segment's replacement file the segment. With `keeps_old`, the old one is set aside.
-    #[doc(hidden)]
     pub fn install_replacement(
         &self,
         (packs, shared): (&Packs, &SharedFiles),
@@ -70,7 +70,6 @@ impl Directory {
     }
 
     /// Installs the replacement files that an earlier process has completed.
-    #[doc(hidden)]
     pub fn finish_replacements(&self, shared: &SharedFiles) -> Result<(), DiskError> {
         for group in self.groups()? {
             let path = self.path.join(log_name(group));

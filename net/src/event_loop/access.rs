@@ -6,7 +6,7 @@ use ringwood_core::frame::client::FetchReply;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::router::guard::Credential;
-use ringwood_core::shard::{Effect, Event, Outgoing};
+use ringwood_core::shard::{Effect, Input, Outgoing};
 use ringwood_core::topology::Topology;
 
 use super::EventLoop;
@@ -30,7 +30,7 @@ impl EventLoop {
         let own = self.shard.query().cluster_state();
         if freshness.state() != own {
             freshness.on_announced(own.access_revision);
-            self.tell(now, Event::Learn(freshness.state()));
+            self.tell(now, Input::Learn(freshness.state()));
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use ringwood_core::id::Nanos;
 use ringwood_core::limits::ARENA_SIZE;
 use ringwood_core::log::arena::Region;
-use ringwood_core::shard::{Event, Shape, Slab};
+use ringwood_core::shard::{Input, Shape, Slab};
 
 use super::EventLoop;
 use crate::memory;
@@ -98,7 +98,7 @@ impl EventLoop {
         if std::mem::replace(&mut self.buffers.shard_count, shard_count) != shard_count
             || self.buffers.check_at == Some(Nanos(0))
         {
-            self.tell(now, Event::ReadCacheSize(self.buffers.cache_limit(0, None)));
+            self.tell(now, Input::ReadCacheSize(self.buffers.cache_limit(0, None)));
         }
     }
 
@@ -119,12 +119,12 @@ impl EventLoop {
                         self.notices.report(text);
                     }
                 }
-                Done::Allocated(slab) => self.tell(now, Event::Slab(slab)),
+                Done::Allocated(slab) => self.tell(now, Input::Slab(slab)),
                 Done::Freed => {}
                 Done::Checked(headroom) => {
                     self.buffers.check_at = Some(now.after(CHECK_INTERVAL));
                     let limit = self.buffers.cache_limit(self.cache_size(), headroom);
-                    self.tell(now, Event::ReadCacheSize(limit));
+                    self.tell(now, Input::ReadCacheSize(limit));
                 }
             }
         }

@@ -5,12 +5,12 @@
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::catalog::access::{Certificate, DENIED_PREFIX};
+use ringwood_core::frame::extension::DENIED;
 use ringwood_core::frame::greeting::Refused;
 use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::frame::v2::DENIED;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::Event;
+use ringwood_core::shard::Input;
 
 use super::EventLoop;
 
@@ -52,10 +52,10 @@ impl EventLoop {
         let alarm = self.security.certificate_alarm();
         if alarm != self.connections.certificate_alarm {
             self.connections.certificate_alarm.clone_from(&alarm);
-            self.tell(now, Event::CertificateAlarm(alarm.clone()));
+            self.tell(now, Input::CertificateAlarm(alarm.clone()));
         }
         if alarm.is_some() {
-            self.tell(now, Event::CertificateExpired);
+            self.tell(now, Input::CertificateExpired);
         }
         // A link does not know its peer's CA, so every link makes a new handshake.
         let count = self.security.ca_removal_count();

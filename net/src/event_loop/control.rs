@@ -9,20 +9,17 @@ use crossbeam::channel::{Receiver, Sender};
 use ringwood_core::archive::{Import, ImportError, Imported, Offer, Tier};
 use ringwood_core::catalog::access::CertificateId;
 use ringwood_core::catalog::access::Principal;
-use ringwood_core::catalog::unguarded::Origin;
 use ringwood_core::clocks::Clocks;
-use ringwood_core::frame::v2::Call;
+use ringwood_core::frame::extension::Call;
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, NodeId, ShardId, Term};
 use ringwood_core::placement::Placement;
 use ringwood_core::shard::observe::{Election, Observation, Timings};
-use ringwood_core::shard::{ColdRead, ColdResult, Event, Request};
+use ringwood_core::shard::{ColdRead, ColdResult, Input};
 use ringwood_core::topology::{ReplicaSummary, Report, Topology};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use super::EventLoop;
-use super::buffers::Task;
-use crate::config::catalog_file::lost_node_files;
 use crate::transport::conn;
 
 /// Unanswered calls of one connection.
@@ -42,7 +39,7 @@ pub(crate) enum Command {
     Topology(Arc<Topology>),
     /// Takes the node's current grants, and replies.
     Access(UnboundedSender<()>),
-    /// See [`Event::CatalogRead`].
+    /// See [`Input::CatalogRead`].
     CatalogRead(u64),
     Reply {
         to: Caller,
@@ -54,7 +51,7 @@ pub(crate) enum Command {
     Elections(UnboundedSender<Vec<Election>>),
     Timings(UnboundedSender<Timings>),
     Rebalance,
-    /// See [`Event::HandOver`]. The reply says whether the shard is still handing over a log.
+    /// See [`Input::HandOver`]. The reply says whether the shard is still handing over a log.
     HandOver(UnboundedSender<bool>),
     /// Drops the sender, and blocks until the receiver is disconnected.
     Pause(Sender<()>, Receiver<()>),
@@ -88,7 +85,7 @@ pub(crate) enum ShardEvent {
     Refused(NodeId),
     /// The shard has denied the certificate of the removed node with this name.
     RemovedCaller(String, Option<IpAddr>),
-    /// See [`Request::SetAside`].
+    /// See [`Effect::SetAside`].
     SetAside,
     /// The console requests the recent elections of these nodes.
     AskElections(Vec<NodeId>, oneshot::Sender<Elections>),
@@ -112,14 +109,6 @@ pub struct ShardObservation {
 /// Each node's recent elections, for the nodes that answered.
 pub type Elections = BTreeMap<NodeId, Vec<Election>>;
 
-/// The hello of a caller's connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Greeting {
-    pub(crate) at: Nanos,
-    /// The newest wire version that it offered.
-    pub(crate) version: u8,
-}
-
 /// Where the replies to one call go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Caller {
@@ -127,21 +116,15 @@ pub(crate) struct Caller {
     pub(crate) address: Option<IpAddr>,
     pub(crate) certificate: Option<CertificateId>,
     connection: ConnectionId,
-    pub(crate) greeting: Greeting,
+    /// The newest wire version that its hello offered.
+    pub(crate) version: u8,
     size: usize,
-}
-
-impl Caller {
-    /// The connection that sent the write with this id, and the time of its handshake.
-    pub(crate) fn origin(self, id: u64) -> Origin {
-        Origin { id, connection: (self.shard.0, self.connection.0), greeted_at: self.greeting.at }
-    }
 }
 
 /// Sends a shard's events, and bounds its unanswered calls.
 #[derive(Debug)]
 pub(crate) struct ControlLink {
-    shard: ShardId,
+    pub(super) shard: ShardId,
     events: UnboundedSender<ShardEvent>,
     call_counts: BTreeMap<ConnectionId, usize>,
     calls_size: usize,
@@ -166,7 +149,7 @@ impl ControlLink {
     pub(crate) fn forward(
         &mut self,
         connection: ConnectionId,
-        greeting: Greeting,
+        version: u8,
         address: Option<IpAddr>,
         certificate: Option<CertificateId>,
         principal: Principal,
@@ -184,7 +167,7 @@ impl ControlLink {
         }
         self.events
             .send(ShardEvent::Call(
-                Caller { shard, certificate, connection, address, greeting, size },
+                Caller { shard, certificate, connection, address, version, size },
                 principal,
                 call,
             ))
@@ -192,6 +175,22 @@ impl ControlLink {
         self.calls_size += size;
         *self.call_counts.entry(connection).or_default() += 1;
         Ok(())
+    }
+
+    /// Passes a read to the thread of tiered storage, or returns it if too many are waiting.
+    pub(super) fn read_archive(&mut self, read: Box<ColdRead>) -> Option<Box<ColdRead>> {
+        if self.cold_read_count >= COLD_READ_COUNT_MAX {
+            return Some(read);
+        }
+        self.cold_read_count += 1;
+        self.send(ShardEvent::ColdRead(self.shard, read));
+        None
+    }
+
+    pub(super) fn on_imported(&mut self, result: Result<Imported, ImportError>) {
+        if let Some(reply) = self.imports.pop_front() {
+            let _ = reply.send(result);
+        }
     }
 
     /// Sending fails only when the node is stopping.
@@ -212,12 +211,12 @@ impl EventLoop {
         while let Some(command) = self.mesh.next_command() {
             match command {
                 Command::Topology(topology) => {
-                    self.tell(now, Event::Topology(Arc::clone(&topology)));
+                    self.tell(now, Input::Topology(Arc::clone(&topology)));
                     self.follow_topology(now, &topology);
                 }
                 Command::CatalogRead(revision) => {
                     self.tell(now, self.security.clocks().event());
-                    self.tell(now, Event::CatalogRead(revision));
+                    self.tell(now, Input::CatalogRead(revision));
                 }
                 Command::Access(reply) => {
                     self.update_guard(Arc::clone(self.connections.guard.topology()));
@@ -248,9 +247,9 @@ impl EventLoop {
                     _ = reply.send(self.shard.query().recent_elections(now))
                 }
                 Command::Timings(reply) => _ = reply.send(self.shard.query().timings()),
-                Command::Rebalance => self.tell(now, Event::Rebalance),
+                Command::Rebalance => self.tell(now, Input::Rebalance),
                 Command::HandOver(reply) => {
-                    self.tell(now, Event::HandOver);
+                    self.tell(now, Input::HandOver);
                     let _ = reply.send(self.shard.query().is_handing_over());
                 }
                 Command::Pause(running, resumed) => {
@@ -258,16 +257,16 @@ impl EventLoop {
                     let _ = resumed.recv();
                 }
                 Command::Tiers(reply) => _ = reply.send(self.shard.query().tiers()),
-                Command::Offer(group, offer) => self.tell(now, Event::Offer(group, offer)),
+                Command::Offer(group, offer) => self.tell(now, Input::Offer(group, offer)),
                 Command::ColdRead(read, result) => {
                     self.control.cold_read_count -= 1;
-                    self.tell(now, Event::ColdRead(&read, result));
+                    self.tell(now, Input::ColdRead(&read, result));
                 }
-                Command::ArchiveAlarms(alarms) => self.tell(now, Event::ArchiveAlarms(alarms)),
-                Command::OutsiderAlarms(alarms) => self.tell(now, Event::OutsiderAlarms(alarms)),
+                Command::ArchiveAlarms(alarms) => self.tell(now, Input::ArchiveAlarms(alarms)),
+                Command::OutsiderAlarms(alarms) => self.tell(now, Input::OutsiderAlarms(alarms)),
                 Command::Import(request, blocks, reply) => {
                     self.control.imports.push_back(reply);
-                    self.tell(now, Event::Import(&request, &blocks));
+                    self.tell(now, Input::Import(&request, &blocks));
                 }
             }
         }
@@ -287,47 +286,8 @@ impl EventLoop {
         self.peers.set_gossiped(&self.board.moved());
     }
 
-    pub(crate) fn tell(&mut self, now: Nanos, event: Event<'_>) {
-        self.shard.step_event(now, event, &mut self.effects);
-    }
-
-    #[inline]
-    pub(super) fn serve_requests(&mut self, now: Nanos) {
-        while let Some(request) = self.shard.take_request() {
-            self.serve(now, request);
-        }
-    }
-
-    fn serve(&mut self, now: Nanos, request: Request) {
-        let link = &mut self.control;
-        match request {
-            Request::Expand(reply, expansion) => self.expand(now, reply, expansion),
-            Request::ColdRead(read) if link.cold_read_count < COLD_READ_COUNT_MAX => {
-                link.cold_read_count += 1;
-                link.send(ShardEvent::ColdRead(link.shard, read));
-            }
-            Request::ColdRead(it) => self.tell(now, Event::ColdRead(&it, ColdResult::Unavailable)),
-            Request::Imported(result) => _ = link.imports.pop_front().map(|it| it.send(result)),
-            Request::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
-            Request::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
-            Request::CheckFiles(check) => {
-                let node = (link.shard == ShardId(0)).then_some(lost_node_files as _);
-                self.files.checker.submit((*check, node));
-            }
-            Request::Share(share) => self.share(now, share),
-            Request::Report(report) => link.send(ShardEvent::Report(link.shard, report)),
-            Request::Redial(peer, lane) => _ = self.peers.find(peer, lane).map(|it| it.downgrade()),
-            Request::Refused(peer, why) => {
-                self.notices.peer_refused(peer, &why);
-                link.send(ShardEvent::Refused(peer));
-            }
-            Request::SetAside => link.send(ShardEvent::SetAside),
-            Request::Exclude(why) => link.send(ShardEvent::Excluded(why)),
-            Request::Clocks(clocks) => link.send(ShardEvent::Clocks(*clocks)),
-            Request::Leadership(group, term, is_leader) => {
-                link.send(ShardEvent::Leadership { group, term, is_leader })
-            }
-        }
+    pub(crate) fn tell(&mut self, now: Nanos, event: Input<'_>) {
+        self.shard.step(now, event, &mut self.effects);
     }
 }
 
@@ -344,7 +304,7 @@ mod tests {
                 .take_while(|&request| {
                     link.forward(
                         ConnectionId(id),
-                        Greeting::default(),
+                        0,
                         None,
                         None,
                         Principal::Anonymous,
@@ -359,10 +319,7 @@ mod tests {
         fill(&mut link, 3, 0);
         let call = Call { request: 0, body: vec![0; 1 << 20] };
         let node = Principal::Node("n1".into());
-        assert_eq!(
-            link.forward(ConnectionId(4), Greeting::default(), None, None, node, call),
-            Ok(())
-        );
+        assert_eq!(link.forward(ConnectionId(4), 0, None, None, node, call), Ok(()));
         while let Ok(ShardEvent::Call(caller, ..)) = events.try_recv() {
             link.finish(caller);
         }

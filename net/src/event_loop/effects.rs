@@ -1,21 +1,25 @@
-//! Translates the shard's effects into I/O.
+//! Performs the shard's effects.
 
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::shard::{Effect, Event};
+use ringwood_core::shard::{Effect, Input};
 
+use super::ShardEvent;
+use super::buffers::Task;
 use super::reads::Read;
 use super::{EventLoop, Job, Write};
+use crate::config::catalog_file::lost_node_files;
 use crate::disk::files::{RebuildRequest, RebuildStep};
 use crate::failure::NodeFailure;
 use crate::pipe::Carrier;
+use ringwood_core::id::ShardId;
+use ringwood_core::shard::ColdResult;
 
 impl EventLoop {
-    /// Serves all requests and performs all effects, then submits the queued sends.
+    /// Performs all effects, then submits the queued sends.
     pub(crate) fn perform(&mut self, now: Nanos) -> Result<(), NodeFailure> {
         self.share_cluster_state(now);
-        self.serve_requests(now);
         // An effect that fails immediately can produce more effects.
         while !self.effects.list.is_empty() {
             self.router.collect(&mut self.shard, &mut self.effects);
@@ -37,14 +41,14 @@ impl EventLoop {
         self.send_replies(now);
         self.send_to_peers(now);
         if let Some(room) = self.connections.take_shard_room() {
-            self.tell(now, Event::ReplyRoom(None, room));
+            self.tell(now, Input::ReplyRoom(None, room));
         }
         Ok(())
     }
 
     pub(super) fn report_room(&mut self, now: Nanos, id: ConnectionId) {
         if let Some(room) = self.connections.take_room(id) {
-            self.tell(now, Event::ReplyRoom(Some(id), room));
+            self.tell(now, Input::ReplyRoom(Some(id), room));
         }
     }
 
@@ -94,7 +98,7 @@ impl EventLoop {
             Effect::SegmentWrite { write, group, number, position, buffer } => {
                 self.write_segment(now, write, (group, number), position, buffer)?
             }
-            Effect::SegmentMend { write, group, number, position, buffer } => {
+            Effect::SegmentRebuild { write, group, number, position, buffer } => {
                 self.files.rebuild(RebuildRequest {
                     group,
                     number,
@@ -110,6 +114,33 @@ impl EventLoop {
                     number,
                     step: RebuildStep::Replace { write, keeps_old },
                 })
+            }
+            Effect::Expand(reply, expansion) => self.expand(now, reply, *expansion),
+            Effect::ColdRead(read) => {
+                if let Some(refused) = self.control.read_archive(read) {
+                    self.tell(now, Input::ColdRead(&refused, ColdResult::Unavailable));
+                }
+            }
+            Effect::Imported(result) => self.control.on_imported(result),
+            Effect::AllocateSlab(size) => self.buffers.tasks.push_back(Task::Allocate(size)),
+            Effect::FreeSlab(slab) => self.buffers.tasks.push_back(Task::Free(slab)),
+            Effect::CheckFiles(check) => {
+                let node = (self.control.shard == ShardId(0)).then_some(lost_node_files as _);
+                self.files.checker.submit((*check, node));
+            }
+            Effect::Share(share) => self.share(now, share),
+            Effect::Report(report) => {
+                self.control.send(ShardEvent::Report(self.control.shard, report))
+            }
+            Effect::Refused(peer, why) => {
+                self.notices.peer_refused(peer, &why);
+                self.control.send(ShardEvent::Refused(peer));
+            }
+            Effect::SetAside => self.control.send(ShardEvent::SetAside),
+            Effect::Exclude(why) => self.control.send(ShardEvent::Excluded(why)),
+            Effect::Clocks(clocks) => self.control.send(ShardEvent::Clocks(*clocks)),
+            Effect::Leadership(group, term, is_leader) => {
+                self.control.send(ShardEvent::Leadership { group, term, is_leader })
             }
             Effect::Notice(text) => self.notices.report(text),
             Effect::SegmentRemove { group, below } if !self.shard.query().has_replica(group) => {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ringwood_core::id::Nanos;
 use ringwood_core::log::block::expand::Expansion;
-use ringwood_core::shard::{DeferredReply, Event};
+use ringwood_core::shard::{DeferredReply, Input};
 
 use super::EventLoop;
 use crate::threading::Worker;
@@ -22,13 +22,13 @@ impl EventLoop {
         }
         match &self.expander {
             Some(it) if it.pending_count() < PENDING_COUNT_MAX => it.submit((reply, expansion)),
-            _ => self.tell(now, Event::Expanded(reply, None)),
+            _ => self.tell(now, Input::Expanded(reply, None)),
         }
     }
 
     pub(super) fn report_expanded(&mut self, now: Nanos) {
         while let Some((reply, blocks)) = self.expander.as_ref().and_then(Worker::take) {
-            self.tell(now, Event::Expanded(reply, Some(blocks)));
+            self.tell(now, Input::Expanded(reply, Some(blocks)));
         }
     }
 }

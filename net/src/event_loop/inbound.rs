@@ -5,7 +5,7 @@ use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CLIENT_COUNT_MAX, SEGMENT_OPEN_MAX};
 use ringwood_core::router::guard::Credential;
-use ringwood_core::shard::{Effect, Event, Input};
+use ringwood_core::shard::{Effect, Input};
 use rustix::process::{Resource, getrlimit};
 
 use super::EventLoop;
@@ -197,7 +197,7 @@ impl EventLoop {
             return;
         }
         if self.connections.has_slow_frame(now) {
-            self.tell(now, Event::SlowFrame);
+            self.tell(now, Input::SlowFrame);
         }
         for id in self.connections.evictions(now) {
             if self.connections.find(id).is_some_and(|it| it.outbox.is_empty()) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{Event, LoadId};
+use ringwood_core::shard::{Input, LoadId};
 use ringwood_core::shared::{Announcements, JointRead, Span};
 
 use super::reads::Read;
@@ -92,10 +92,10 @@ impl EventLoop {
         let reads = Vec::from_iter(round.drain(..).flatten());
         let parts = Vec::from_iter(reads.iter().flat_map(|it| joint.on_read(it)));
         let finished = queue.pop_front_if(|it| it.0.requests().next().is_none());
-        self.tell(now, Event::SpansRead(&reads, &parts));
+        self.tell(now, Input::SpansRead(&reads, &parts));
         self.start_round();
         for load in finished.into_iter().flat_map(|it| it.2) {
-            self.tell(now, Event::LoadSkipped(load));
+            self.tell(now, Input::LoadSkipped(load));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use ringwood_core::frame::Lane;
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{Event, Input, Outgoing};
+use ringwood_core::shard::{Input, Outgoing};
 
 use super::{EventLoop, Job};
 use crate::ring::{IoError, Outcome, Socket};
@@ -52,7 +52,7 @@ impl EventLoop {
     pub(super) fn report_link_rooms(&mut self, now: Nanos) {
         let Self { peers, shard, effects, .. } = self;
         peers.report_rooms(|peer, lane, room| {
-            shard.step_event(now, Event::LinkRoom(peer, lane, room), effects);
+            shard.step(now, Input::LinkRoom(peer, lane, room), effects);
         });
     }
 
@@ -112,10 +112,9 @@ impl EventLoop {
             if let Some((reason, why)) = link.on_received(&lease) {
                 let is_gossiped = link.is_on_gossiped_address();
                 self.drop_link(now, id, None);
-                // A wrong gossiped address is no misconfiguration. It is also no reason to fall back
-                // to wire version 1, which cannot verify who answers.
+                // A wrong gossiped address is no misconfiguration.
                 if !is_gossiped {
-                    self.tell(now, Event::LinkRefused(peer, LANES[id.lane], reason, &why));
+                    self.tell(now, Input::LinkRefused { peer, reason, why: &why });
                 }
                 return;
             }

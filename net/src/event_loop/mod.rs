@@ -216,8 +216,6 @@ impl EventLoop {
             self.perform(now)?;
             if self.upkeep_at <= now {
                 self.advance_buffers(now);
-                // Performing an effect can step the shard again.
-                self.serve_requests(now);
             }
             let is_gone = || self.shard.is_gone() && !self.connections.is_closing_any();
             if stop_by.is_some_and(|by| is_gone() || by <= now) {
@@ -274,7 +272,7 @@ impl EventLoop {
         };
         self.peers.set_gossiped(&moved);
         if let Some(frame) = self.board.addresses_frame() {
-            self.connections.notify_v2_clients(&frame, &mut self.effects);
+            self.connections.notify_clients(&frame, &mut self.effects);
         }
     }
 

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use ringwood_core::id::Nanos;
-use ringwood_core::shard::{Event, LoadId, ReadBuffer, Source};
+use ringwood_core::shard::{Input, LoadId, ReadBuffer, Source};
 
 use super::{EventLoop, Job};
 use crate::disk::file_read::{FileRead, PART_COUNT_MAX};
@@ -89,14 +89,14 @@ impl EventLoop {
                 self.advance_read(now, read, progress);
             }
             Err(error) if error.shortage().is_some() => self.reads.defer(now, read),
-            Err(_) => self.complete_read(now, read, &ReadBuffer::default()),
+            Err(_) => self.complete_read(now, read, ReadBuffer::default()),
         }
     }
 
     /// Completes a read, or submits its next round of parts.
     fn advance_read(&mut self, now: Nanos, read: Read, mut progress: FileRead) {
         match progress.advance(self.files.packs()) {
-            Ok(Some(result)) => self.complete_read(now, read, &result),
+            Ok(Some(result)) => self.complete_read(now, read, result),
             Ok(None) => {
                 for part in 0..PART_COUNT_MAX {
                     self.submit_part(read.load, &progress, part);
@@ -157,7 +157,7 @@ impl EventLoop {
         }
     }
 
-    fn complete_read(&mut self, now: Nanos, read: Read, result: &ReadBuffer) {
-        self.tell(now, Event::Loaded(read.load, result));
+    fn complete_read(&mut self, now: Nanos, read: Read, result: ReadBuffer) {
+        self.tell(now, Input::Loaded { load: read.load, read: result });
     }
 }

@@ -4,17 +4,16 @@ use std::net::IpAddr;
 
 use ringwood_core::catalog::access::Need;
 use ringwood_core::frame::code::RefusedReason;
+use ringwood_core::frame::extension::{self, Received};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
 use ringwood_core::frame::refusal::Refusal;
-use ringwood_core::frame::v2::{self, Received};
 use ringwood_core::frame::{self, Gate, Lane};
 use ringwood_core::id::{ConnectionId, GroupId, Nanos, ShardId};
 use ringwood_core::router::Router;
 use ringwood_core::router::guard::{Credential, Guard, Verdict};
-use ringwood_core::shard::{Effect, Effects, Event, Input, Shard};
+use ringwood_core::shard::{Effect, Effects, Input, Shard};
 
-use super::control::Greeting;
 use super::{ControlLink, ShardEvent, certificates};
 use crate::gossip::board::Board;
 use crate::security::audit::{Actor, Kind};
@@ -59,7 +58,7 @@ impl Routes<'_> {
         let is_early =
             matches!(connection.remote.credential, Credential::Accepted(Principal::User(_)))
                 && !security.is_policy_ready();
-        while let Some(received) = connection.assembler.next_any()? {
+        while let Some(received) = connection.assembler.next()? {
             let verdict = match &connection.certificate {
                 Some(it) if is_greeting && security.policy().is_revoked(it.id) => {
                     let cause = connection.remote.denial.insert(it.id.refusal());
@@ -96,7 +95,7 @@ impl Routes<'_> {
             }
             match received {
                 // The user may have been deleted while this node was down. Its client tries again.
-                Received::V1(ref frame)
+                Received::Frame(ref frame)
                     if is_early
                         && !matches!(
                             frame.message(),
@@ -112,14 +111,13 @@ impl Routes<'_> {
                     connection.assembler.abandon();
                     break;
                 }
-                Received::V1(ref frame) => {
+                Received::Frame(ref frame) => {
                     if is_greeting && let Some(owner) = router.owner(frame) {
                         connection.assembler.hold_back();
                         return Ok(Some(Greeted::Elsewhere(owner)));
                     }
                     if is_greeting && let Ok(Message::Hello(hello)) = frame.message() {
                         connection.version = hello.version_max;
-                        connection.greeted_at = now;
                     }
                     if frame.kind() == frame::Kind::TrimRequest
                         && let Ok(Message::TrimRequest(trim)) = frame.message()
@@ -134,16 +132,16 @@ impl Routes<'_> {
                     connection.account.on_frame(frame.payload().size());
                     router.step(now, Input::Frame { connection: id, frame }, shard, effects);
                 }
-                Received::V2(v2::Message::MembersRequest(_)) => {
+                Received::Extension(extension::Message::MembersRequest(_)) => {
                     effects.list.push(reply(id, board.members_frame()))
                 }
-                Received::V2(v2::Message::Call(call)) => {
+                Received::Extension(extension::Message::Call(call)) => {
                     let Credential::Accepted(principal) = &connection.remote.credential else {
                         unreachable!("the guard refuses all other connections")
                     };
                     if let Err(detail) = control.forward(
                         id,
-                        Greeting { at: connection.greeted_at, version: connection.version },
+                        connection.version,
                         connection.address,
                         connection.certificate.map(|it| it.id),
                         principal.clone(),
@@ -157,7 +155,7 @@ impl Routes<'_> {
                         shard.step(now, input, effects);
                     }
                 }
-                Received::V2(it) => shard.step_event(now, Event::Message(id, &it), effects),
+                Received::Extension(it) => shard.step(now, Input::Message(id, &it), effects),
             }
             frame_count += 1;
             if is_greeting {
@@ -186,7 +184,7 @@ impl Routes<'_> {
                 }
             }
         }
-        if connection.version >= v2::VERSION && matches!(greeted, Some(Greeted::Client)) {
+        if matches!(greeted, Some(Greeted::Client)) {
             effects.list.extend(board.addresses_frame().map(|frame| reply(id, frame)));
         }
         connection.on_frames_taken(now, frame_count);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::limits::{SECTOR_SIZE, SEGMENT_WRITE_SIZE};
 use ringwood_core::log::journal::Store;
-use ringwood_core::shard::{Event, Input, SegmentWriteId, Share, Shortage};
+use ringwood_core::shard::{Input, SegmentWriteId, Share, Shortage};
 
 use super::{EventLoop, Job, Write};
 use crate::disk::overlay::packs::PackWrite;
@@ -28,8 +28,7 @@ impl EventLoop {
     ) -> Result<(), NodeFailure> {
         assert!(buffer.len().is_multiple_of(SECTOR_SIZE));
         let (group, number) = segment;
-        // Release 0.1.0 cannot read packs.
-        let log_count = self.shard.query().upgraded_log_count();
+        let log_count = self.shard.query().log_count();
         let is_packed = self.files.packer.wants(segment, position, buffer.len(), log_count);
         let is_free = self.files.shared.files.is_free(segment, position);
         if is_packed || !is_free {
@@ -73,7 +72,7 @@ impl EventLoop {
 
     fn decline_share(&mut self, now: Nanos, write: SegmentWriteId) {
         self.files.shared.on_changed();
-        self.tell(now, Event::ShareDeclined(write));
+        self.tell(now, Input::ShareDeclined(write));
     }
 
     /// Tells the shard that a segment write is durable, or which resource it lacked.
@@ -102,7 +101,7 @@ impl EventLoop {
         let Some(store) = self.files.sharer.admit(store) else {
             return Ok(());
         };
-        if store.opens_life {
+        if store.opens_generation {
             // What recovery read may still be in the drive's cache only.
             self.files.sync_journal().map_err(|(path, error)| NodeFailure::Disk {
                 doing: "a sync of",
@@ -155,7 +154,7 @@ impl EventLoop {
                 self.report_segment(now, share.write, error.shortage())
             }
             Err(error) => {
-                self.tell(now, Event::CannotShare);
+                self.tell(now, Input::CannotShare);
                 let text = "segments will be copied from the journal, not linked to it";
                 self.notices.report(format!("{text}: {error}"));
                 self.decline_share(now, share.write);
@@ -168,11 +167,11 @@ impl EventLoop {
     pub(super) fn maintain_shared_files(&mut self, now: Nanos) {
         let pace = |is_behind| self.shard.pace_write(u64::MAX, is_behind);
         if let Some((warning, usage)) = self.files.shared.advance(now, pace) {
-            self.tell(now, Event::SharedUsage(usage));
+            self.tell(now, Input::SharedUsage(usage));
             warning.into_iter().for_each(|it| self.notices.report(it));
         }
         if let Some(report) = self.files.take_checked() {
-            self.tell(now, Event::FilesChecked(report));
+            self.tell(now, Input::FilesChecked(report));
         }
     }
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringwood_core::frame::extension::{Addresses, Members, Message, NodeAddress};
 use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::frame::v2::{Addresses, Members, Message, NodeAddress};
 use ringwood_core::id::NodeId;
 use ringwood_core::topology::Topology;
 

@@ -10,10 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, UNIX_EPOCH};
 
-use ringwood_core::frame::v2::{MemberStatus, Members};
+use ringwood_core::frame::extension::{MemberStatus, Members};
 use ringwood_core::gossip::{Config, Effect, Gossip, Input, Key, PACKET_SIZE_MAX, Profile, State};
 use ringwood_core::id::Nanos;
-use ringwood_core::topology::Level;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use super::Member;
@@ -96,8 +95,6 @@ struct Driver {
     socket: io::Result<UdpSocket>,
     seeds: Seeds,
     learned: Learned,
-    /// Earlier releases do not know the file of `learned`.
-    may_store: bool,
     leave: Arc<OwnedFd>,
     /// When and from where the latest packet with another key came.
     wrong_key: Option<(Nanos, SocketAddr)>,
@@ -134,7 +131,6 @@ impl Driver {
             socket: bind(plan.address),
             seeds: Seeds::start()?,
             learned: Learned::load(plan.dir.clone(), plan.notices.clone())?,
-            may_store: false,
             plan,
             leave,
             wrong_key: None,
@@ -152,7 +148,6 @@ impl Driver {
                 let nodes = self.seeds.follow(&topology);
                 self.step(Input::Nodes(&nodes));
                 self.learned.follow(&self.seeds.configured);
-                self.may_store = topology.level >= Level::V4;
             }
             if retry_at <= now {
                 retry_at = now.after(RETRY_INTERVAL);
@@ -265,9 +260,7 @@ impl Driver {
                 self.learned.set(*id, &self.seeds.configured[id], moved);
             }
         }
-        if self.may_store {
-            self.learned.store();
-        }
+        self.learned.store();
         self.plan.board.publish_moved(self.learned.moved());
         let mut members: Vec<_> = self.gossip.members().map(Member::new).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));

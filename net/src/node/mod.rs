@@ -338,22 +338,6 @@ impl NodeBuilder {
         self
     }
 
-    /// The address to listen on if this machine lacks the node's own, or its name leads to loopback.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn listen_fallback(mut self, address: SocketAddr) -> Self {
-        self.listen_fallback = Some(address);
-        self
-    }
-
-    /// Uses an already bound listener, so that its port can be shared before startup.
-    #[cfg_attr(not(api_check), doc(hidden))]
-    #[must_use]
-    pub fn listener(mut self, listener: Socket) -> Self {
-        self.listener = Some(listener);
-        self
-    }
-
     /// Overrides the stored addresses of these voters, matched by name.
     #[must_use]
     pub fn voters(mut self, voters: Vec<VoterAddress>) -> Self {
@@ -392,14 +376,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the io_uring options.
-    #[cfg_attr(not(api_check), doc(hidden))]
-    #[must_use]
-    pub fn ring(mut self, options: RingOptions) -> Self {
-        self.ring = options;
-        self
-    }
-
     /// Chooses the I/O backend. By default a node uses io_uring where it can, and otherwise epoll
     /// with a notice.
     #[must_use]
@@ -422,14 +398,6 @@ impl NodeBuilder {
     #[must_use]
     pub fn one_write(mut self) -> Self {
         self.shape.journal_writes_max = 1;
-        self
-    }
-
-    /// Where the node keeps its state before it enters a recovery or accepts a loss.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn set_aside_in(mut self, place: SetAsidePlace) -> Self {
-        self.set_aside_place = place;
         self
     }
 
@@ -494,6 +462,37 @@ impl NodeBuilder {
     #[must_use]
     pub fn read_lease(mut self, lease: Duration) -> Self {
         self.timing.read_lease = lease;
+        self
+    }
+}
+
+#[doc(hidden)]
+impl NodeBuilder {
+    /// The address to listen on if this machine lacks the node's own, or its name leads to loopback.
+    #[must_use]
+    pub fn listen_fallback(mut self, address: SocketAddr) -> Self {
+        self.listen_fallback = Some(address);
+        self
+    }
+
+    /// Uses an already bound listener, so that its port can be shared before startup.
+    #[must_use]
+    pub fn listener(mut self, listener: Socket) -> Self {
+        self.listener = Some(listener);
+        self
+    }
+
+    /// Sets the io_uring options.
+    #[must_use]
+    pub fn ring(mut self, options: RingOptions) -> Self {
+        self.ring = options;
+        self
+    }
+
+    /// Where the node keeps its state before it enters a recovery or accepts a loss.
+    #[must_use]
+    pub fn set_aside_in(mut self, place: SetAsidePlace) -> Self {
+        self.set_aside_place = place;
         self
     }
 }

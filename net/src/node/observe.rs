@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::extension::{Members, Message, Received};
 use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::frame::v2::{Members, Message, Received};
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::Observation;
 use ringwood_core::topology::Topology;
@@ -109,9 +109,11 @@ impl Node {
             alarms: shards().flat_map(|it| it.alarms.clone()).collect(),
         })
     }
+}
 
+#[doc(hidden)]
+impl Node {
     /// A handle for metrics and health checks.
-    #[doc(hidden)]
     #[must_use]
     pub fn observer(&self) -> Observer {
         Observer {
@@ -124,21 +126,18 @@ impl Node {
     }
 
     /// Its data directory.
-    #[doc(hidden)]
     #[must_use]
     pub fn dir(&self) -> &std::path::Path {
         &self.dir
     }
 
     /// The topology that the shards use, or a newer one if the disk delays them. Once the node learns of its removal, it is missing from `nodes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
         self.control.shared.latest.subscribe()
     }
 
     /// The racks of the nodes that have one.
-    #[doc(hidden)]
     #[must_use]
     pub fn watch_racks(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.control.shared.racks.subscribe()
@@ -146,7 +145,6 @@ impl Node {
 
     /// The requests of [`Client::call_listener`](crate::Client::call_listener) for this node. They go to
     /// the latest caller.
-    #[doc(hidden)]
     #[must_use]
     pub fn listener_calls(&self) -> mpsc::UnboundedReceiver<ListenerCall> {
         let (sender, calls) = mpsc::unbounded_channel();
@@ -166,8 +164,8 @@ impl Observer {
         Some(NodeObservation {
             cluster: plan.config.cluster_name.clone(),
             shards,
-            gossip: match assembler.next_any() {
-                Ok(Some(Received::V2(Message::Members(members)))) => members,
+            gossip: match assembler.next() {
+                Ok(Some(Received::Extension(Message::Members(members)))) => members,
                 _ => Members::default(),
             },
             disk: disk_space(plan.root.path()),
@@ -184,46 +182,6 @@ impl Observer {
         Some(host.to_owned())
     }
 
-    /// When the last complete backup began to read the logs, in seconds since 1970; 0 if there is none.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn last_backup(&self) -> u64 {
-        self.control.last_backup.load(Ordering::Relaxed)
-    }
-
-    /// The logs that the loss of one rack would stop, each with that rack.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn rack_risks(&self) -> Arc<Vec<(String, String)>> {
-        Arc::clone(&lock(&self.control.rack_risks))
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn healing_wait_count(&self) -> usize {
-        lock(&self.control.healing).len()
-    }
-
-    /// The refused outsiders that were in contact recently.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn outsider_count(&self) -> usize {
-        self.control.outsider_count.load(Ordering::Relaxed)
-    }
-
-    /// The rebuilds and repairs that this node has started by itself.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn repair_count(&self) -> u64 {
-        self.control.repair_count.load(Ordering::Relaxed)
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn compaction(&self) -> Compaction {
-        self.control.cleaning.progress()
-    }
-
     /// Whether this node leads the log.
     #[must_use]
     pub fn leads(&self, log: &str) -> bool {
@@ -238,5 +196,42 @@ impl Observer {
             let _ = shards.events.send(request);
         }
         replied.await.unwrap_or_default()
+    }
+}
+
+#[doc(hidden)]
+impl Observer {
+    /// When the last complete backup began to read the logs, in seconds since 1970; 0 if there is none.
+    #[must_use]
+    pub fn last_backup(&self) -> u64 {
+        self.control.last_backup.load(Ordering::Relaxed)
+    }
+
+    /// The logs that the loss of one rack would stop, each with that rack.
+    #[must_use]
+    pub fn rack_risks(&self) -> Arc<Vec<(String, String)>> {
+        Arc::clone(&lock(&self.control.rack_risks))
+    }
+
+    #[must_use]
+    pub fn healing_wait_count(&self) -> usize {
+        lock(&self.control.healing).len()
+    }
+
+    /// The refused outsiders that were in contact recently.
+    #[must_use]
+    pub fn outsider_count(&self) -> usize {
+        self.control.outsider_count.load(Ordering::Relaxed)
+    }
+
+    /// The rebuilds and repairs that this node has started by itself.
+    #[must_use]
+    pub fn repair_count(&self) -> u64 {
+        self.control.repair_count.load(Ordering::Relaxed)
+    }
+
+    #[must_use]
+    pub fn compaction(&self) -> Compaction {
+        self.control.cleaning.progress()
     }
 }

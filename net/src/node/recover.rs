@@ -103,7 +103,7 @@ impl PlannedRecovery {
             let open = Channel::open(&voter.address, cluster, None, progress.clone());
             let is_running = match progress.watch(PROBE_TIMEOUT, open).await.ok()? {
                 Ok(channel) => channel.node == voter.id,
-                // A node of this cluster has answered: one of release 0.1.0, or one that requires TLS.
+                // A node of this cluster has answered: one of an older release, or one that requires TLS.
                 Err(error) => {
                     matches!(error.kind(), Unsupported | PermissionDenied)
                         && error.raw_os_error().is_none()

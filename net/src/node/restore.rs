@@ -11,7 +11,6 @@ use ringwood_core::log::recovery;
 use ringwood_core::log::segment::{SegmentHeader, StatePlace};
 use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::shard::{Shape, directory_tag, shard_tag};
-use ringwood_core::topology::Level;
 
 use crate::config::from_backup::Restored;
 pub use crate::config::from_backup::Source;
@@ -121,13 +120,7 @@ impl Restore {
         let segment_size = SHAPE.segment_size(log, size);
         Ok(LogRestore {
             files: Segments { directory: self.directory(log.shard)?, group, active: None },
-            image: LogImage::new(
-                header,
-                log.voters.clone(),
-                segment_size,
-                topology.logs.len(),
-                topology.level >= Level::V3,
-            ),
+            image: LogImage::new(header, log.voters.clone(), segment_size, topology.logs.len()),
             kept: log.is_kept().then(Restoration::default),
             checkpoints: &mut self.checkpoints[usize::from(log.shard.0)],
         })

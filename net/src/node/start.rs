@@ -15,7 +15,7 @@ use super::entrances::Entrances;
 use super::{Node, NodeBuilder, backend, cores_for, memory, plaintext};
 use crate::clock::NodeClocks;
 use crate::config;
-use crate::config::{ConfigError, Founding, Identity, catalog_file};
+use crate::config::{ConfigError, Founding, Identity, catalog_file, migrate};
 use crate::control::{ControlThread, Setup, ask_before_start};
 use crate::disk::Directory;
 use crate::failure::StartError;
@@ -73,13 +73,7 @@ impl NodeBuilder {
             1 => Vec::new(),
             _ => cores_for(0, 1, shard_count * cores::per_shard(self.is_polled)),
         });
-        let restored = config::restore(&self.dir)?;
         let absolute_dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
-        if catalog.is_enabled() {
-            // Repairs a damaged copy, and completes a write or an upgrade that a crash interrupted.
-            catalog_file::write(&self.dir, &catalog)?;
-            config::raise_format(&self.dir, topology.level)?;
-        }
         let has_tls = self.tls.is_some();
         let (notices, notices_received) = Notices::new();
         let security = Security::new(
@@ -91,6 +85,15 @@ impl NodeBuilder {
             NodeClocks::new(identity.node, topology.nodes.len()),
         );
         security.advertise(PortName::Node, identity.address().to_owned());
+        if founding.needs_migration() {
+            let older =
+                migrate::older_peers(&identity, security.dialling()).map_err(StartError::Thread)?;
+            if !older.is_empty() {
+                return Err(migrate::refusal(&self.dir, &older).into());
+            }
+        }
+        let restored = config::restore(&self.dir)?;
+        migrate::store(&self.dir, &catalog)?;
         let refusal = ask_before_start(&catalog, &identity, &addresses, security.dialling());
         if let Some(reason) = refusal.map_err(StartError::Thread)? {
             // Without the marker, the next start asks again.

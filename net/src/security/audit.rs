@@ -134,14 +134,13 @@ impl Trail {
     }
 }
 
+#[doc(hidden)]
 impl Security {
     /// Adds an event to the audit trail. `what` may quote a client, but no secret.
-    #[doc(hidden)]
     pub fn audit(&self, kind: Kind, actor: &Actor, what: impl Display) {
         lock(&self.0.trail).record(Instant::now(), kind, actor, &what);
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn take_audit_events(&self) -> Events {
         std::mem::take(&mut lock(&self.0.trail).events)

@@ -6,7 +6,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::frame::extension::ClusterState;
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]

@@ -129,34 +129,11 @@ impl Security {
         security
     }
 
-    /// What the node knows of the time.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn clocks(&self) -> &NodeClocks {
-        &self.0.clocks
-    }
-
     /// The configuration for the next TLS connection; `None` on a plaintext node. It requests a
     /// client certificate, but does not require one.
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.0.tls.as_ref().map(Tls::listener_config)
-    }
-
-    /// When the node's current certificates expire; `None` on a plaintext node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn expiries(&self) -> Option<Expiries> {
-        Some(Expiries {
-            listener: *lock(&self.0.listener_expiry),
-            ..self.0.tls.as_ref()?.expiries()
-        })
-    }
-
-    /// Sets [`Expiries::listener`].
-    #[doc(hidden)]
-    pub fn set_listener_expiry(&self, expiry: Option<Expiry>) {
-        *lock(&self.0.listener_expiry) = expiry;
     }
 
     /// Whether plaintext clients are served. They are [`Principal::Anonymous`].
@@ -199,39 +176,6 @@ impl Security {
         self.policy().allows(principal, Need::Admin)
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn policy(&self) -> Arc<Policy> {
-        Arc::clone(&lock(&self.0.policy))
-    }
-
-    /// Waits until a node that has just started knows of the users that changed while it was down, or has
-    /// given up on the catalog.
-    #[doc(hidden)]
-    pub async fn await_policy(&self) {
-        let _ = self.0.is_policy_ready.subscribe().wait_for(|it| *it).await;
-    }
-
-    /// Call it after reading records for a client, and check its rights afterwards. Returns false if the
-    /// records must be withheld, because this node still lacks a revocation that a peer knows.
-    #[doc(hidden)]
-    pub async fn await_revocations(&self, principal: &Principal) -> bool {
-        let freshness = self.freshness();
-        if *principal == Principal::Anonymous || !freshness.is_behind() {
-            return true;
-        }
-        let needed = freshness.state().access_revision;
-        let wait = freshness.until(|it| it.enforced() >= needed);
-        Box::pin(tokio::time::timeout(REVOCATION_WAIT, wait)).await.is_ok()
-    }
-
-    /// Whether a peer knows of a revocation that this node lacks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lacks_revocations(&self) -> bool {
-        self.freshness().is_behind()
-    }
-
     pub(crate) fn freshness(&self) -> &Arc<freshness::Freshness> {
         &self.0.freshness
     }
@@ -242,32 +186,6 @@ impl Security {
 
     pub(crate) fn set_policy_ready(&self) {
         self.0.is_policy_ready.send_replace(true);
-    }
-
-    /// The secret from which the SCRAM salts of unknown users are made. It is derived from the gossip key,
-    /// which all nodes with TLS share and no user has. Without TLS, anyone may list the users anyway.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn decoy_secret(&self) -> [u8; 32] {
-        let key = self.0.gossip_key.as_ref().map_or([0; 32], |key| key.0);
-        let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
-        let mut secret = [0; 32];
-        suite
-            .hkdf_provider
-            .extract_from_secret(None, &key)
-            .expand_slice(&[b"ringwood scram decoy"], &mut secret)
-            .expect("one block of output");
-        secret
-    }
-
-    /// Tells the operator why a connection was refused, unless one was reported recently.
-    #[doc(hidden)]
-    pub fn report_refusal(&self, what: &str, from: IpAddr, cause: &str) {
-        let mut reported_at = lock(&self.0.reported_at);
-        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
-            *reported_at = Some(Instant::now());
-            self.0.notices.report(format!("refused a {what} from {from}: {cause}"));
-        }
     }
 
     /// Who a client without TLS is. The shard answers a refused one's hello with the reason.
@@ -307,5 +225,81 @@ impl Security {
     /// The credentials for connections to nodes; `None` for plaintext.
     pub(crate) fn dialling(&self) -> Option<&Tls> {
         self.0.tls.as_ref().filter(|_| self.0.mode != TlsMode::Allow)
+    }
+}
+
+#[doc(hidden)]
+impl Security {
+    /// What the node knows of the time.
+    #[must_use]
+    pub fn clocks(&self) -> &NodeClocks {
+        &self.0.clocks
+    }
+
+    /// When the node's current certificates expire; `None` on a plaintext node.
+    #[must_use]
+    pub fn expiries(&self) -> Option<Expiries> {
+        Some(Expiries {
+            listener: *lock(&self.0.listener_expiry),
+            ..self.0.tls.as_ref()?.expiries()
+        })
+    }
+
+    /// Sets [`Expiries::listener`].
+    pub fn set_listener_expiry(&self, expiry: Option<Expiry>) {
+        *lock(&self.0.listener_expiry) = expiry;
+    }
+
+    #[must_use]
+    pub fn policy(&self) -> Arc<Policy> {
+        Arc::clone(&lock(&self.0.policy))
+    }
+
+    /// Waits until a node that has just started knows of the users that changed while it was down, or has
+    /// given up on the catalog.
+    pub async fn await_policy(&self) {
+        let _ = self.0.is_policy_ready.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Call it after reading records for a client, and check its rights afterwards. Returns false if the
+    /// records must be withheld, because this node still lacks a revocation that a peer knows.
+    pub async fn await_revocations(&self, principal: &Principal) -> bool {
+        let freshness = self.freshness();
+        if *principal == Principal::Anonymous || !freshness.is_behind() {
+            return true;
+        }
+        let needed = freshness.state().access_revision;
+        let wait = freshness.until(|it| it.enforced() >= needed);
+        Box::pin(tokio::time::timeout(REVOCATION_WAIT, wait)).await.is_ok()
+    }
+
+    /// Whether a peer knows of a revocation that this node lacks.
+    #[must_use]
+    pub fn lacks_revocations(&self) -> bool {
+        self.freshness().is_behind()
+    }
+
+    /// The secret from which the SCRAM salts of unknown users are made. It is derived from the gossip key,
+    /// which all nodes with TLS share and no user has. Without TLS, anyone may list the users anyway.
+    #[must_use]
+    pub fn decoy_secret(&self) -> [u8; 32] {
+        let key = self.0.gossip_key.as_ref().map_or([0; 32], |key| key.0);
+        let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
+        let mut secret = [0; 32];
+        suite
+            .hkdf_provider
+            .extract_from_secret(None, &key)
+            .expand_slice(&[b"ringwood scram decoy"], &mut secret)
+            .expect("one block of output");
+        secret
+    }
+
+    /// Tells the operator why a connection was refused, unless one was reported recently.
+    pub fn report_refusal(&self, what: &str, from: IpAddr, cause: &str) {
+        let mut reported_at = lock(&self.0.reported_at);
+        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            *reported_at = Some(Instant::now());
+            self.0.notices.report(format!("refused a {what} from {from}: {cause}"));
+        }
     }
 }

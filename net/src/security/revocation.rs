@@ -20,10 +20,10 @@ pub(super) struct Certificates {
     generation: AtomicU64,
 }
 
+#[doc(hidden)]
 impl Security {
     /// Identifies a client's verified certificate, which may be revoked. Its first use is logged, so that an
     /// operator can find its id without its file.
-    #[doc(hidden)]
     #[must_use]
     pub fn holder(&self, chain: &[CertificateDer<'_>]) -> Option<(Principal, Certificate)> {
         let (principal, mut certificate) = certificate::holder(chain.first()?).ok()?;
@@ -46,7 +46,6 @@ impl Security {
     }
 
     /// Whether the CA of a certificate from [`Self::holder`] has been removed from the CA file.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_ca(&self, certificate: &Certificate) -> bool {
         let tls = self.0.tls.as_ref();

@@ -128,37 +128,9 @@ impl Tls {
         Arc::clone(&self.loaded().listener)
     }
 
-    /// When the certificate and its CA expire.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn expiries(&self) -> Expiries {
-        self.loaded().expiries
-    }
-
-    /// Checks that a certificate is current and from the trusted CAs, before it and its key are in their files.
-    #[doc(hidden)]
-    pub fn verify_new(paths: &[PathBuf; 3], certificate: &str, key: &str) -> Result<(), TlsError> {
-        let ca = pem::read(&paths[0]).map_err(at(&paths[0]))?;
-        let contents = [ca, certificate.into(), key.into()];
-        Loaded::parse(paths, contents, &CertificateClock::default())?.as_caller
-    }
-
-    /// Verifies the chain in use, as a client of `HOST:PORT` would now.
-    #[doc(hidden)]
-    pub fn verify(&self, address: Option<&str>) -> Result<(), Flaw> {
-        self.loaded().verify(address, &self.0.clock)
-    }
-
     /// Verifies the chain in use as a start would, which cannot ask the peers for the time.
     pub(super) fn verify_by_own_clock(&self) -> Result<(), Flaw> {
         self.loaded().verify(None, &CertificateClock::default())
-    }
-
-    /// The certificate's file.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.0.paths[1]
     }
 
     pub(super) fn has_pipe(&self) -> bool {
@@ -217,8 +189,48 @@ impl Tls {
         Ok(true)
     }
 
+    /// Starts a node's connection to the node of this name, or to any node.
+    pub(crate) fn connect_peer(&self, name: Option<&str>) -> Session {
+        let expected = Expected {
+            principal: name.map(|it| Principal::Node(it.to_owned())),
+            revoked: Arc::clone(&self.0.revoked),
+        };
+        Session::client(self.start(any_host()), Some(expected))
+    }
+
+    fn start(&self, host: ServerName<'static>) -> ClientConnection {
+        ClientConnection::new(Arc::clone(&self.loaded().client), host)
+            .expect("the configuration is valid")
+    }
+}
+
+#[doc(hidden)]
+impl Tls {
+    /// When the certificate and its CA expire.
+    #[must_use]
+    pub fn expiries(&self) -> Expiries {
+        self.loaded().expiries
+    }
+
+    /// Checks that a certificate is current and from the trusted CAs, before it and its key are in their files.
+    pub fn verify_new(paths: &[PathBuf; 3], certificate: &str, key: &str) -> Result<(), TlsError> {
+        let ca = pem::read(&paths[0]).map_err(at(&paths[0]))?;
+        let contents = [ca, certificate.into(), key.into()];
+        Loaded::parse(paths, contents, &CertificateClock::default())?.as_caller
+    }
+
+    /// Verifies the chain in use, as a client of `HOST:PORT` would now.
+    pub fn verify(&self, address: Option<&str>) -> Result<(), Flaw> {
+        self.loaded().verify(address, &self.0.clock)
+    }
+
+    /// The certificate's file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0.paths[1]
+    }
+
     /// Starts a client's connection to `HOST:PORT`.
-    #[doc(hidden)]
     pub fn connect(&self, address: &str) -> std::io::Result<Session> {
         if matches!(self.loaded().principal, Principal::Node(_)) {
             return Ok(self.connect_peer(None));
@@ -232,20 +244,6 @@ impl Tls {
         let host = ServerName::try_from(served::host_of(address).to_owned())
             .map_err(std::io::Error::other)?;
         Ok(Session::client(self.start(host), None))
-    }
-
-    /// Starts a node's connection to the node of this name, or to any node.
-    pub(crate) fn connect_peer(&self, name: Option<&str>) -> Session {
-        let expected = Expected {
-            principal: name.map(|it| Principal::Node(it.to_owned())),
-            revoked: Arc::clone(&self.0.revoked),
-        };
-        Session::client(self.start(any_host()), Some(expected))
-    }
-
-    fn start(&self, host: ServerName<'static>) -> ClientConnection {
-        ClientConnection::new(Arc::clone(&self.loaded().client), host)
-            .expect("the configuration is valid")
     }
 }
 

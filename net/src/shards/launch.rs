@@ -7,7 +7,7 @@ use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::id::{NodeId, ShardId};
 use ringwood_core::placement::Placement;
 use ringwood_core::router::Router;
-use ringwood_core::shard::{Config, Event, Setup, Shape, Shard};
+use ringwood_core::shard::{Config, Input, Setup, Shape, Shard};
 use ringwood_core::topology::Topology;
 
 use super::cores::{self, core_count};
@@ -158,7 +158,7 @@ impl Plan {
         let now = clock::now();
         let mut retry = ReadRetry::new();
         let mut read = |source, position, size| retry.read(|| files.read(source, position, size));
-        let shard = Shard::open_in(
+        let shard = Shard::open(
             now,
             config,
             &self.founding,
@@ -193,7 +193,7 @@ impl Plan {
         };
         let mut event_loop = EventLoop::new(ring, shard, network, files, buffers, notices);
         event_loop.follow_topology(now, &topology);
-        event_loop.tell(now, Event::OffersFileChecks);
+        event_loop.tell(now, Input::OffersFileChecks);
         Ok(event_loop)
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use ringwood_core::archive::Tier;
+use ringwood_core::frame::extension;
 use ringwood_core::frame::header::ClusterTag;
-use ringwood_core::frame::v2;
 use ringwood_core::id::ShardId;
 use ringwood_core::shard::observe::{Election, INFO_LABEL, Timings};
 use ringwood_core::topology::{ReplicaSummary, Topology};
@@ -181,10 +181,11 @@ impl Shards {
         Ok(pause)
     }
 
-    pub(crate) fn reply(&self, to: Caller, message: v2::Message) {
+    pub(crate) fn reply(&self, to: Caller, message: extension::Message) {
         if let Some(running) = self.0.upgrade() {
             let frame = message.frame(ClusterTag::of(running.plan.config.cluster));
-            let is_last = matches!(message, v2::Message::CallReply(reply) if reply.is_last != 0);
+            let is_last =
+                matches!(message, extension::Message::CallReply(reply) if reply.is_last != 0);
             running.mesh.command(to.shard, Command::Reply { to, frame, is_last });
         }
     }

@@ -23,3 +23,20 @@ impl Drop for AbortOnPanic {
         }
     }
 }
+
+/// Runs a future to its end, and blocks meanwhile. The caller's thread may belong to another runtime.
+pub(crate) fn block_on_new_thread<T: Send>(
+    future: impl Future<Output = T> + Send,
+) -> std::io::Result<T> {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let output = runtime.block_on(future);
+        // A lookup of a lost node's name may still block.
+        runtime.shutdown_background();
+        Ok(output)
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, run)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}

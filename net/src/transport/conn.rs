@@ -9,11 +9,11 @@ use bytes::Bytes;
 use ringwood_core::InlineVec;
 use ringwood_core::catalog::access::{Certificate, Principal};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::extension::batch::message_count;
 use ringwood_core::frame::header::{ClusterTag, FRAME_SIZE_MAX};
 use ringwood_core::frame::receipt::Receipts;
 use ringwood_core::frame::refusal::{Refusal, Stranger};
-use ringwood_core::frame::v2::batch::message_count;
-use ringwood_core::frame::{Frame, Gate, Lane, v2};
+use ringwood_core::frame::{Frame, Gate, Lane, extension};
 use ringwood_core::id::{ConnectionId, Nanos};
 use ringwood_core::limits::{CONNECTION_QUEUE_SIZE_MAX, READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::router::guard::{Credential, Guard, Remote};
@@ -76,8 +76,6 @@ pub(crate) struct Connection {
     is_slow: bool,
     /// The newest wire version that its hello offered.
     pub(crate) version: u8,
-    /// When its hello arrived.
-    pub(crate) greeted_at: Nanos,
     pub(crate) account: Account,
     /// The room for fetch replies that the shard knows of.
     room: usize,
@@ -163,7 +161,6 @@ impl Connections {
             receipts: Receipts::new(now),
             is_slow: false,
             version: 0,
-            greeted_at: Nanos(0),
             account: Account::default(),
             room: CONNECTION_QUEUE_SIZE_MAX / 2,
         };
@@ -393,10 +390,9 @@ impl Connections {
         connection.is_some_and(|connection| !connection.carrier.has_unread())
     }
 
-    /// Sends a frame to every client that reads wire version 2.
-    pub(crate) fn notify_v2_clients(&self, frame: &Bytes, effects: &mut Effects) {
-        let clients = self.clients.iter().filter(|id| self.list[id].version >= v2::VERSION);
-        effects.list.extend(clients.map(|id| reply(*id, frame.clone())));
+    /// Sends a frame to every client.
+    pub(crate) fn notify_clients(&self, frame: &Bytes, effects: &mut Effects) {
+        effects.list.extend(self.clients.iter().map(|id| reply(*id, frame.clone())));
     }
 
     pub(crate) fn set_shard_count(&mut self, count: usize) {
@@ -463,13 +459,13 @@ impl Connections {
 }
 
 impl Connection {
-    /// The frame of the receipt that is due. Only peers from wire version 7 on get any.
+    /// The frame of the receipt that is due. Only peers get any.
     #[inline]
     fn take_receipt(&mut self, now: Nanos, tag: ClusterTag) -> Option<Bytes> {
-        if self.timeouts.phase() != Phase::Peer || self.version < v2::VERSION_7 {
+        if self.timeouts.phase() != Phase::Peer {
             return None;
         }
-        Some(v2::Message::Receipt(self.receipts.take_due(now)?).frame(tag))
+        Some(extension::Message::Receipt(self.receipts.take_due(now)?).frame(tag))
     }
 
     /// Whether the connection is only draining its output.

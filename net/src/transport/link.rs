@@ -10,9 +10,9 @@ use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::RefusedReason;
 use ringwood_core::frame::detour::Accepted;
+use ringwood_core::frame::extension::ClusterState;
 use ringwood_core::frame::link::LinkReplies;
 use ringwood_core::frame::receipt::SentBytes;
-use ringwood_core::frame::v2::ClusterState;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::limits::PEER_QUEUE_SIZE_MAX;
 use ringwood_core::shard::Outgoing;
@@ -50,7 +50,6 @@ enum State {
     Up {
         socket: Socket,
         since: Nanos,
-        is_v1: bool,
     },
 }
 
@@ -79,8 +78,6 @@ pub(crate) struct Link {
     pub(super) sent: SentBytes,
     /// The socket's limit for unsent bytes, once it has one.
     unsent_size_max: Option<u64>,
-    /// The next connection uses wire version 1.
-    is_downgraded: bool,
     /// A lane to this peer has timed out, so the next handshake is padded.
     pub(crate) has_timed_out: bool,
     state: State,
@@ -114,7 +111,6 @@ impl Link {
             replies: LinkReplies::new(peer, None),
             sent: SentBytes::default(),
             unsent_size_max: None,
-            is_downgraded: false,
             has_timed_out: false,
             state: State::Waiting { until: now },
             backoff: BACKOFF_MIN,
@@ -144,11 +140,6 @@ impl Link {
     /// Whether only gossip vouches for the address of the last dial.
     pub(crate) fn is_on_gossiped_address(&self) -> bool {
         self.dialled_gossiped && self.is_unconfigured(self.dialled)
-    }
-
-    /// The peer at this address needs wire version 1. Call it after `on_lost`.
-    pub(crate) fn downgrade(&mut self) {
-        (self.is_downgraded, self.skips_address) = (true, false);
     }
 
     /// Skips an address that cannot be dialled.
@@ -204,9 +195,8 @@ impl Link {
             panic!("connected without dialling")
         };
         let socket = socket.clone();
-        let is_v1 = std::mem::take(&mut self.is_downgraded);
-        self.state = State::Up { socket, since: now, is_v1 };
-        self.replies = LinkReplies::new(self.peer, (!is_v1).then_some(now));
+        self.state = State::Up { socket, since: now };
+        self.replies = LinkReplies::new(self.peer, Some(now));
         self.sent = SentBytes::default();
         self.unsent_size_max = None;
     }
@@ -262,20 +252,16 @@ impl Link {
         }
     }
 
-    /// The connection, if it is up and, where its wire version has that step, accepted.
+    /// The connection, if it is up and accepted.
     pub(super) fn accepted(&self) -> Option<Accepted> {
-        let State::Up { is_v1, .. } = self.state else { return None };
-        let takes_detours = self.replies.gets_receipts();
-        let waited = if takes_detours { self.sent.waited() } else { Nanos(0) };
-        (is_v1 || self.replies.is_accepted()).then_some(Accepted { waited, takes_detours })
+        let is_accepted = matches!(self.state, State::Up { .. }) && self.replies.is_accepted();
+        is_accepted.then(|| Accepted { waited: self.sent.waited() })
     }
 
-    /// The limit for unsent bytes; `None` without a connection, or if the peer has shown that it sends no receipts.
+    /// The limit for unsent bytes; `None` without a connection.
     #[inline]
     fn limit(&self) -> Option<u64> {
-        let has_limit = matches!(self.state, State::Up { is_v1: false, .. })
-            && (self.replies.gets_receipts() || !self.replies.is_accepted());
-        has_limit.then(|| self.sent.unsent_size_max())
+        matches!(self.state, State::Up { .. }).then(|| self.sent.unsent_size_max())
     }
 
     /// The bytes of further frames that may wait for the socket.

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::detour::{Connections, Detours, Verdict};
-use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::frame::extension::ClusterState;
 use ringwood_core::id::{Nanos, NodeId};
 use ringwood_core::shard::Outgoing;
 use ringwood_core::topology::Topology;
@@ -200,11 +200,6 @@ impl Peers {
         &mut self.lanes[id.peer].links[id.lane]
     }
 
-    pub(crate) fn find(&mut self, peer: NodeId, lane: Lane) -> Option<&mut Link> {
-        let lane = LANES.iter().position(|at| *at == lane)?;
-        Some(&mut self.lanes[*self.positions.get(&peer)?].links[lane])
-    }
-
     /// Queues a frame on the connection that carries its lane.
     #[inline]
     pub(crate) fn send(&mut self, now: Nanos, to: NodeId, lane: Lane, frame: Outgoing) {
@@ -291,8 +286,8 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
+    use ringwood_core::frame::extension;
     use ringwood_core::frame::header::ClusterTag;
-    use ringwood_core::frame::v2;
     use ringwood_core::id::ClusterId;
     use ringwood_core::placement::Placement;
     use ringwood_core::topology::Voter;
@@ -309,8 +304,8 @@ mod tests {
     fn connected(reply_counts: [usize; 3]) -> Lanes {
         let mut lanes = Lanes::new(BEGIN, PEER);
         let replies = [
-            v2::Message::Accept(v2::Accept { node: PEER.0 }),
-            v2::Message::Receipt(v2::Receipt { size: 0, step: 2 << 10 }),
+            extension::Message::Accept(extension::Accept { node: PEER.0 }),
+            extension::Message::Receipt(extension::Receipt { size: 0, step: 2 << 10 }),
         ];
         for (link, count) in lanes.links.iter_mut().zip(reply_counts) {
             dial(link, BEGIN);
@@ -374,13 +369,13 @@ mod tests {
 
     #[test]
     fn a_receipt_for_bytes_that_were_not_sent_ends_the_connection() {
-        let receipt = v2::Message::Receipt(v2::Receipt { size: 1, step: 2 << 10 });
+        let receipt = extension::Message::Receipt(extension::Receipt { size: 1, step: 2 << 10 });
         let receipt = receipt.frame(ClusterTag::of(ClusterId(1)));
         assert!(connected([2; 3]).links[1].on_received(&receipt).is_some());
     }
 
     /// Sends a message on the data lane, and returns the lanes that have queued it.
-    fn carriers(lanes: &mut Lanes, message: &v2::Message) -> Vec<Lane> {
+    fn carriers(lanes: &mut Lanes, message: &extension::Message) -> Vec<Lane> {
         let head = message.frame(ClusterTag::of(ClusterId(1)));
         lanes.links.iter_mut().for_each(|link| link.outbox.clear());
         lanes.send(BEGIN, Lane::Data, Outgoing { head, payload: <_>::default() });
@@ -389,9 +384,9 @@ mod tests {
 
     #[test]
     fn a_failed_lane_uses_another_connection_except_for_its_cluster_state() {
-        let probe = v2::Probe { sent_at: 0, epoch: 0, troubled: Vec::new(), is_reply: 0 };
-        let probe = v2::Message::Probe(probe);
-        let state = v2::Message::ClusterState(ClusterState::default());
+        let probe = extension::Probe { sent_at: 0, epoch: 0, troubled: Vec::new(), is_reply: 0 };
+        let probe = extension::Message::Probe(probe);
+        let state = extension::Message::ClusterState(ClusterState::default());
         for (reply_counts, carrier) in [
             ([2, 2, 0], Lane::Data),
             ([2, 0, 2], Lane::Bulk),
@@ -457,7 +452,7 @@ mod tests {
             name: format!("n{}", id.0),
             address: format!("127.0.0.1:{}", id.0),
         };
-        let topology = Topology::fixed(&[PEER, OTHER].map(voter), &[], &Placement::SINGLE);
+        let topology = Topology::founding(&[PEER, OTHER].map(voter), &[], &Placement::SINGLE);
         peers.set_nodes(BEGIN, nodes, &topology);
     }
 

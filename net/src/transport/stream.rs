@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ringwood_core::frame::v2::batch::Packer;
+use ringwood_core::frame::extension::batch::Packer;
 use ringwood_core::id::Nanos;
 use ringwood_core::shard::Outgoing;
 

@@ -45,9 +45,8 @@ pub(crate) fn await_health(builder: &ClientBuilder, mut status: Command) {
 
 /// Finds the usual reasons for which `status` fails.
 pub(crate) async fn check_health(client: &Client) -> Result<(), String> {
-    // Nodes of release 0.1.0 have no overview.
     let overview = client.overview().await.unwrap_or_default();
-    if overview.has_catalog && overview.problem.is_none() {
+    if overview.problem.is_none() {
         let _ = client.await_revision(overview.revision).await;
     }
     let status = client.cluster_status().await;

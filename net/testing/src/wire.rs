@@ -9,11 +9,11 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{Append, AppendReply, Fetch, FetchReply, Status, StatusRequest};
 use ringwood_core::frame::code::ReadMode;
+use ringwood_core::frame::extension;
 use ringwood_core::frame::greeting::{Hello, Refused, Welcome};
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::frame::v2;
 use ringwood_core::frame::writer::{FrameWriter, PayloadClaim, padding};
 use ringwood_core::id::ClusterId;
 use ringwood_core::log::block::{blocks, write_record};
@@ -38,9 +38,9 @@ pub struct Found {
     pub records: Vec<(u64, Vec<u8>)>,
 }
 
-/// The hello of a version 1 client.
+/// The hello of "Writing a client" in the manual.
 pub fn hello() -> Hello {
-    Hello { lane: Lane::Client.code(), version_min: 1, version_max: 1, ..Hello::default() }
+    Hello { lane: Lane::Client.code(), version_min: 1, version_max: 2, ..Hello::default() }
 }
 
 /// A blocking connection to a node.
@@ -138,13 +138,13 @@ impl Wire {
     }
 
     /// Reads the next frame on a peer's connection, which must be a receipt.
-    pub fn receipt(&mut self) -> v2::Receipt {
-        let sample = v2::Message::Receipt(v2::Receipt { size: 0, step: 0 });
+    pub fn receipt(&mut self) -> extension::Receipt {
+        let sample = extension::Message::Receipt(extension::Receipt { size: 0, step: 0 });
         let mut frame = vec![0; sample.frame(ClusterTag::UNKNOWN).len()];
         self.socket.read_exact(&mut frame).unwrap();
         self.assembler.push(frame);
-        match self.assembler.next_any().unwrap() {
-            Some(v2::Received::V2(v2::Message::Receipt(receipt))) => receipt,
+        match self.assembler.next().unwrap() {
+            Some(extension::Received::Extension(extension::Message::Receipt(receipt))) => receipt,
             other => panic!("expected a receipt: {other:?}"),
         }
     }
@@ -187,12 +187,21 @@ impl Wire {
 
     pub fn receive(&mut self) -> Answer {
         loop {
-            while let Some(received) = self.assembler.next_any().unwrap() {
+            while let Some(received) = self.assembler.next().unwrap() {
                 let frame = match received {
-                    v2::Received::V1(frame) => frame,
+                    extension::Received::Frame(frame) => frame,
                     // A peer's connection can get a receipt at any time.
-                    v2::Received::V2(v2::Message::Receipt(_)) => continue,
-                    v2::Received::V2(other) => panic!("unexpected message: {other:?}"),
+                    extension::Received::Extension(extension::Message::Receipt(_)) => continue,
+                    // A client may ignore these.
+                    extension::Received::Extension(
+                        extension::Message::Settings(_)
+                        | extension::Message::Addresses(_)
+                        | extension::Message::Changed(_)
+                        | extension::Message::ClusterState(_),
+                    ) => continue,
+                    extension::Received::Extension(other) => {
+                        panic!("unexpected message: {other:?}")
+                    }
                 };
                 return match frame.message().expect("a node's frames are well-formed") {
                     Message::Welcome(body) => Answer::Welcome(Body::owned(body).unwrap()),

@@ -11,7 +11,8 @@ use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason, ReadMode, Ref
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::peer::Heartbeat;
-use ringwood_core::frame::{Lane, v2};
+use ringwood_core::frame::version;
+use ringwood_core::frame::{Lane, extension};
 use ringwood_core::id::ClusterId;
 use ringwood_core::limits::{READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::log::pins::Pins;
@@ -22,8 +23,8 @@ use ringwood_testing::wire::{Answer, Wire, hello};
 use ringwood_testing::{embed, eventually, layout, runtime, skip_journal_fill, tempdir, wait_for};
 
 /// What follows a peer's hello. The zeros skip the checks of the directory and the founding logs.
-fn expect(node: u64) -> v2::Message {
-    v2::Message::Expect(v2::Expect {
+fn expect(node: u64) -> extension::Message {
+    extension::Message::Expect(extension::Expect {
         node,
         incarnation: 0,
         revision: 0,
@@ -79,7 +80,7 @@ fn invalid_connections_are_refused_while_clients_are_served() {
     unknown_peer.send(&Hello {
         node: 77,
         lane: Lane::Data.code(),
-        version_max: v2::VERSION_7,
+        version_max: version::CURRENT,
         ..hello()
     });
     unknown_peer.send_bytes(&expect(1).frame(ClusterTag::UNKNOWN));
@@ -211,15 +212,15 @@ fn as_peer(endpoint: &str, dir: &Path, identity: &Identity, lane: Lane) -> Wire 
         cluster: identity.cluster.0.to_le_bytes(),
         node: identity.node.0,
         incarnation: identity.incarnation.0,
-        life: pins.life(),
+        generation: pins.generation(),
         starts: vec![pins.starts[0].number],
         lane: lane.code(),
-        version_max: v2::VERSION_7,
+        version_max: version::CURRENT,
         ..hello()
     });
     let (tag, node) = (ClusterTag::of(identity.cluster), identity.voters[0].id.0);
     wire.send_bytes(&expect(node).frame(tag));
-    wire.expect_bytes(&v2::Message::Accept(v2::Accept { node }).frame(tag));
+    wire.expect_bytes(&extension::Message::Accept(extension::Accept { node }).frame(tag));
     // The first receipt follows at once.
     wire.receipt();
     wire

@@ -82,7 +82,7 @@ async fn catch_up_over(link: &Arc<Link>) {
     let founders =
         [1, 2, 3].map(|it| Node::builder(home(it)).voters(direct.clone()).start().unwrap());
     for node in &founders {
-        node.watch_topology().wait_for(|it| it.has_catalog()).await.unwrap();
+        node.watch_topology().wait_for(|it| it.is_founded()).await.unwrap();
     }
     drop(founders);
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use ringwood_core::catalog::access::{Resource, Right};
-use ringwood_core::topology::{CATALOG_NAME, Level, kept_name};
+use ringwood_core::topology::{CATALOG_NAME, kept_name};
 use ringwood_net::client::admin::Change;
 use ringwood_net::client::{CatalogError, Client, FetchError, ReplicaState};
 use ringwood_ops::cli::exit::{Exit, Failure};
@@ -95,10 +95,7 @@ pub(super) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
         accept_for_catalog(&client, &survey, Instant::now() + global.append_timeout()).await;
     }
     // A catalog that stays unavailable does not keep the logs down.
-    let mut epochs = Ok(());
-    if overview.is_none_or(|it| it.level >= Level::V4.0) {
-        epochs = start_epochs(&client, &stuck).await;
-    }
+    let epochs = start_epochs(&client, &stuck).await;
     let deadline = Instant::now() + global.append_timeout();
     while !leaderless(&survey, &stuck).is_empty() {
         for log in leaderless(&survey, &stuck) {

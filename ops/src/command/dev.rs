@@ -316,7 +316,7 @@ async fn wait_for_leaders_with(endpoints: Vec<String>, brokers: &[String], tls: 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    // A directory from release 0.1.0 gains its catalog here. For others, this waits for the catalog.
+    // This also waits for the catalog.
     while let Err(error) = client.apply(&Change::Upgrade).await {
         say(&error.to_string());
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -80,7 +80,8 @@ struct NodeReport {
 struct JournalReport {
     files: Vec<JournalFileReport>,
     /// The journal generation; `None` if recovery would fail.
-    life: Option<Wide>,
+    #[serde(rename = "life")]
+    generation: Option<Wide>,
     /// Where the next generation starts.
     head: Option<PlaceReport>,
     /// The durable position recorded in the journal itself.
@@ -237,7 +238,7 @@ fn add_shard(directory: &Directory, report: &mut DirectoryReport) -> Result<(), 
     };
     report.journals.push(JournalReport {
         files: files.collect(),
-        life: journal.map(|journal| Wide(journal.life())),
+        generation: journal.map(|journal| Wide(journal.generation())),
         head: journal.map(|journal| place(journal.head())),
         durable_through: journal.map(|journal| place(journal.promised())),
     });
@@ -377,9 +378,9 @@ fn log_cells(log: &LogReport) -> [String; 7] {
 fn journal_line(journal: &JournalReport) -> String {
     let present_count = journal.files.iter().filter(|file| file.size.is_some()).count();
     let mut line = format!("  journal: {present_count} of {} files", journal.files.len());
-    if let (Some(Wide(life)), Some(head)) = (journal.life, &journal.head) {
+    if let (Some(Wide(generation)), Some(head)) = (journal.generation, &journal.head) {
         line.push_str(&format!(
-            ", generation {life}, ends at lsn {} ({} at {})",
+            ", generation {generation}, ends at lsn {} ({} at {})",
             head.lsn.0, head.file, head.byte.0
         ));
     }

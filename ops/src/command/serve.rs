@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringwood_bench::environment::IS_DEBUG_BUILD;
-use ringwood_core::topology::CATALOG;
-use ringwood_net::config::read_topology;
 use ringwood_net::disk::storage_warning;
 use ringwood_net::ring::{IoBackend, Lever, RingOptions, SpinMode};
 use ringwood_net::{Node, NodeBuilder, VoterAddress};
@@ -331,11 +329,6 @@ pub(crate) async fn run(args: Args) -> Result<Exit, Failure> {
             output::message(format!("kafka: {}", listener.advertised()));
             for port in &ports[1..] {
                 output::message(format!("kafka '{}': {}", port.name, port.advertised()));
-            }
-            if read_topology(&args.dir).is_ok_and(|it| !it.logs.contains_key(&CATALOG)) {
-                output::message(
-                    "warning: Kafka clients need the catalog\n  fix: run 'ringwood cluster upgrade'",
-                );
             }
         }
         if let Some(server) = &http {

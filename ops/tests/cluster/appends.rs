@@ -8,8 +8,6 @@ use ringwood_net::client::{
 use ringwood_testing::{Fleet, HANG_TIMEOUT, Served, exits};
 use rustix::process::Signal;
 
-use crate::compat::released;
-
 #[test]
 fn conditions_and_attributes_hold_across_a_restart() {
     let mut fleet = Fleet::start(1, "--logs a,timed,copy --shards 2");
@@ -75,13 +73,6 @@ fn conditions_and_attributes_hold_across_a_restart() {
     );
     fleet.feed("append copy --input json", &lines);
     assert_eq!(fleet.run("read copy -o json"), lines);
-    if let Some(old) = released() {
-        let timed = fleet.run("read timed");
-        fleet.binary = old;
-        assert!(fleet.run("read timed") == timed);
-        assert_eq!(fleet.run("read a --from 5002"), "p\nq\n");
-        exits(&mut fleet.command("append a"), "z\n", 5, "");
-    }
 }
 
 #[tokio::test]

@@ -8,11 +8,10 @@ use ringwood_core::id::UnixSeconds;
 use ringwood_core::lease::{CLAIM_COUNT_MAX, Command};
 use ringwood_core::limits::LOG_NAME_SIZE_MAX;
 use ringwood_net::client::admin::{Change, LogOptions};
-use ringwood_testing::{Fleet, command, eventually, pid_of, succeed, unused_address};
+use ringwood_testing::{Fleet, eventually, pid_of, unused_address};
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::runtime::Runtime;
 
-use crate::compat::release;
 use crate::offline::number;
 use crate::security::secure_fleet;
 
@@ -44,41 +43,8 @@ fn a_log_with_the_longest_name_works_with_every_command() {
 
     fleet.serve("n2", "");
     assert_eq!(fleet.run(&format!("read {name} --from 1")), "two\n");
-    for old in ["0.1.0", "0.1.1"].into_iter().filter_map(release) {
-        let run = |args: &str, stdin| {
-            let args = format!("{args} --endpoints {}", fleet.addresses["n2"]);
-            succeed(&mut command(&old, &args), stdin)
-        };
-        run("append a", "old\n");
-        assert!(run("read a", "").ends_with("old\n"));
-    }
     fleet.run(&format!("log fence {name} 1"));
     fleet.run(&format!("log delete {name} --yes"));
-}
-
-#[test]
-fn a_0_1_1_cluster_gets_long_names_and_settings_by_upgrading() {
-    let Some(old) = release("0.1.1") else { return };
-    let mut fleet = Fleet::start_with(&old, 1, "--logs a");
-    let runtime = Runtime::new().unwrap();
-    for lease in ["jobs/a", "kafka/a", "locks/a"] {
-        fleet.run(&format!("lease acquire {lease} --holder h --ttl 1h"));
-    }
-    let client = runtime.block_on(fleet.client());
-    let leases = runtime.block_on(client.leases_with_prefix("kafka/")).unwrap();
-    assert_eq!(Vec::from_iter(leases.into_iter().map(|it| it.name)), ["kafka/a"]);
-
-    stop(&mut fleet, "n1");
-    fleet.serve("n1", "");
-    let create = format!("log create {}", "x".repeat(65));
-    let settings = [("a".into(), Some("1".into()))].into();
-    let alter = Change::AlterLogs(vec!["a".into()], LogOptions::default()).with_settings(settings);
-    fleet.fails(5, &create, "cluster upgrade");
-    let refused = runtime.block_on(client.apply(&alter)).unwrap_err();
-    assert!(refused.to_string().contains("cluster upgrade"), "{refused}");
-    fleet.run("cluster upgrade --yes");
-    fleet.run(&create);
-    runtime.block_on(client.apply(&alter)).unwrap();
 }
 
 #[test]

@@ -8,11 +8,9 @@ use ringwood_net::client::Client;
 use ringwood_net::gossip::MemberState;
 use ringwood_testing::{
     Fleet, HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, next_line,
-    proxy, runtime, stderr, tempdir, unused_address,
+    proxy, runtime, tempdir, unused_address,
 };
 use serde_json::Value;
-
-use crate::compat;
 
 fn states(view: &Value) -> String {
     let members = view["members"].as_array().unwrap().iter();
@@ -184,22 +182,5 @@ fn learned_addresses_survive_a_restart_of_all_nodes() {
     let append = format!("append a --count 1 --endpoints {}", moved[0]);
     eventually("both nodes store a record", || {
         feed(&mut nodes.client(current(), &append), b"").status.success()
-    });
-}
-
-#[test]
-fn a_released_peer_without_gossip_is_named_and_never_declared_dead() {
-    let Some(old) = &compat::released() else {
-        return;
-    };
-    let home = tempdir();
-    let nodes = Nodes::init(old, home.path(), 2, "--logs a");
-    let _old = nodes.serve(old, 0, "");
-    let refused = feed(&mut nodes.client(current(), "gossip members"), b"");
-    assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
-    let _new = nodes.serve(current(), 1, "");
-    await_healthy_with(&nodes, "n1 gossip: not supported by its release");
-    await_json(&nodes, "gossip members", |view| {
-        view["unseen"][0] == "n1" && states(view) == "alive"
     });
 }

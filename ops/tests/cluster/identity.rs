@@ -10,12 +10,12 @@ use std::process::Output;
 use bytes::BytesMut;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::client::{Append, Fetch};
-use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason};
+use ringwood_core::frame::code::FetchOutcome;
+use ringwood_core::frame::extension::Received;
+use ringwood_core::frame::extension::append::Reason;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::Received;
-use ringwood_core::frame::v2::append::Reason;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_core::log::block::write_record;
 use ringwood_testing::wire::{Wire, hello};
@@ -47,8 +47,8 @@ fn exchange<T>(address: &str, bytes: &[u8], pick: impl Fn(Message<'_>) -> Option
     socket.write_all(bytes).unwrap();
     let mut assembler = Assembler::<Vec<u8>>::new(TagPolicy::Learn);
     loop {
-        while let Some(received) = assembler.next_any().unwrap() {
-            if let Received::V1(frame) = received
+        while let Some(received) = assembler.next().unwrap() {
+            if let Received::Frame(frame) = received
                 && let Some(picked) = pick(frame.message().unwrap())
             {
                 return picked;
@@ -164,13 +164,8 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
     let mut record = Vec::new();
     write_record(&mut record, b"x");
     let stale = (Reason::StaleToken.code(), 9);
-    let fenced = (NotCommittedReason::Fenced.code(), 0);
-    // A version 2 client may know a log before the node does.
-    let (lags, unknown) = (FetchOutcome::NotLeader, FetchOutcome::UnknownLog);
-    for (version_max, shard, refusal, absent) in
-        [(1, 0, fenced, unknown), (2, 0, stale, lags), (2, 1, stale, lags)]
-    {
-        let hello = Hello { version_max, shard, ..hello() };
+    for shard in [0, 1] {
+        let hello = Hello { shard, ..hello() };
         let mut greeting = BytesMut::new();
         FrameWriter::new(ClusterTag::UNKNOWN).write(&hello, &mut greeting);
         let after_hello = |frame: Vec<u8>| [&greeting[..], &frame[..]].concat();
@@ -181,7 +176,7 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
                 Message::AppendReply(it) => Some((it.reason, it.offset.to_native())),
                 _ => None,
             });
-            assert_eq!(reply, refusal, "version {version_max}, shard {shard}, log {group}");
+            assert_eq!(reply, stale, "shard {shard}, log {group}");
         }
         let fetch = Fetch { group: 77, ..Fetch::default() };
         let bytes = after_hello(wire.frame(&fetch, &[]));
@@ -189,7 +184,8 @@ fn a_forwarded_request_gets_the_reply_of_its_clients_version() {
             Message::FetchReply(it) => Some(it.outcome),
             _ => None,
         });
-        assert_eq!(reply, absent.code(), "version {version_max}, shard {shard}");
+        // The client may know a log before the node does.
+        assert_eq!(reply, FetchOutcome::NotLeader.code(), "shard {shard}");
     }
 }
 

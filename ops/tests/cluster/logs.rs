@@ -7,10 +7,8 @@ use ringwood_net::client::admin::{Check, LogOptions};
 use ringwood_net::client::{
     CatalogError, Client, FetchError, NotCommittedReason, Outcome, ReplicaState,
 };
-use ringwood_testing::{Fleet, HANG_TIMEOUT, command, eventually, feed, succeed};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, eventually};
 use serde_json::json;
-
-use crate::compat;
 
 #[test]
 fn logs_are_created_altered_and_deleted_and_outlive_the_catalog_quorum() {
@@ -119,35 +117,4 @@ async fn running_clients_learn_of_logs_and_never_mix_two_of_one_name() {
         admin.append("@catalog", "{}").await,
         Outcome::NotCommitted(NotCommittedReason::UnknownLog)
     );
-}
-
-#[test]
-fn a_released_cluster_gains_its_catalog_after_a_rolling_upgrade() {
-    let Some(old) = &compat::released() else {
-        return;
-    };
-    let mut fleet = Fleet::start_with(old, 3, "--logs a");
-    let load = fleet.load(&["a"]);
-    for name in ["n1", "n2", "n3"] {
-        fleet.fails(5, "cluster upgrade --yes", "every node");
-        fleet.running.remove(name).unwrap().end();
-        fleet.serve(name, "");
-        fleet.await_health();
-    }
-    fleet.fails(5, "log create b", "cluster upgrade");
-    fleet.run("cluster upgrade --yes");
-    fleet.run("cluster upgrade --yes");
-    fleet.run("log create b --replicas 1");
-    fleet.join("n4", "");
-    fleet.change("member replace n1 n4");
-    load.finish(&fleet);
-
-    let released =
-        |args: &str| command(old, &format!("{args} --endpoints {}", fleet.addresses["n2"]));
-    succeed(&mut released("append b"), "x\n");
-    assert_eq!(succeed(&mut released("read b"), ""), "x\n");
-    assert_eq!(succeed(&mut released("read a"), ""), fleet.run("read a"));
-    fleet.kill("n2");
-    let refused = feed(command(old, "serve").arg(fleet.dir("n2")), b"");
-    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
 }

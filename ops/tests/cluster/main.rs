@@ -40,7 +40,6 @@ mod racks;
 mod raw_clients;
 mod rebuild;
 mod recovery;
-mod released_api;
 mod requests;
 mod retention;
 mod security;

@@ -7,8 +7,8 @@ use std::thread;
 
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::Received;
 use ringwood_testing::{Nodes, Served, current, eventually, pid_of, tempdir, unused_address};
 use rustix::process::{Signal, kill_process};
 
@@ -74,7 +74,7 @@ impl Proxied {
 pub(crate) fn lane_of(start: &[u8]) -> Lane {
     let mut assembler = Assembler::<&[u8]>::new(TagPolicy::Learn);
     assembler.push_copy(start);
-    let Ok(Some(Received::V1(frame))) = assembler.next_any() else { panic!("no frame") };
+    let Ok(Some(Received::Frame(frame))) = assembler.next() else { panic!("no frame") };
     let Ok(Message::Hello(hello)) = frame.message() else { panic!("no hello") };
     Lane::from_code(hello.lane).unwrap()
 }

@@ -160,13 +160,6 @@ async fn late_requests_are_refused_once_their_results_are_forgotten() {
     late_requests_have_no_effect(current(), 1_500).await;
 }
 
-#[tokio::test]
-async fn late_requests_of_a_0_1_1_client_have_no_effect() {
-    if let Some(client) = crate::compat::release("0.1.1") {
-        late_requests_have_no_effect(&client, 300).await;
-    }
-}
-
 #[test]
 fn a_paused_broker_drops_a_deletion_whose_kafka_client_has_gone() {
     // DeleteTopics version 1 for topic "t", with a timeout of 10 s.

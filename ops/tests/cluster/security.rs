@@ -24,9 +24,9 @@ use std::net::TcpStream;
 
 use bytes::{Bytes, BytesMut};
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
-use ringwood_core::frame::v2::Received;
 use ringwood_core::frame::writer::FrameWriter;
 use ringwood_net::config::Identity;
 use ringwood_net::security::{Session, Tls};
@@ -120,8 +120,8 @@ impl Raw {
         let mut buffer = [0; 4096];
         loop {
             self.stream.write_all(&self.tls.encrypt(&[])).unwrap();
-            while let Some(received) = self.assembler.next_any().unwrap() {
-                if let Received::V1(frame) = received {
+            while let Some(received) = self.assembler.next().unwrap() {
+                if let Received::Frame(frame) = received {
                     return take(frame.message().unwrap());
                 }
             }

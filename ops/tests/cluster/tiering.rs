@@ -16,7 +16,6 @@ use ringwood_testing::{
 use rustix::process::{Signal, kill_process};
 
 use crate::backup::stores::{Location, S3};
-use crate::compat::release;
 use crate::full_disk::Mounted;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -257,10 +256,6 @@ fn damage_is_reported_and_no_other_cluster_changes_the_archive() {
     fleet.feed("append b", "b\n");
     ["9", "6", "3"].into_iter().for_each(|line| archive_line(&fleet, "a", line));
     assert_eq!(fleet.run("read a --since 7h"), "6\n3\n");
-    for old in ["0.1.0", "0.1.2"].into_iter().filter_map(release) {
-        fleet.binary = old;
-        assert_eq!(fleet.run("read a") + &fleet.run("read b"), "9\n6\n3\nb\n");
-    }
     fleet.binary = current().into();
 
     fleet.kill("n1");

@@ -128,7 +128,6 @@ fn request_needs(request: &Request) -> Vec<Need<'_>> {
             | Local::AwaitRevision(_)
             | Local::EnableCatalog
             | Local::ProbeArchive(..)
-            | Local::FindMarker(..)
             | Local::FindObject(..)
             | Local::RunAge
             | Local::Clock

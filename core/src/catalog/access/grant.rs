@@ -87,15 +87,6 @@ impl Grant {
         Self { is_exact: true, ..self }
     }
 
-    /// The part of it that needs feature level 4.
-    pub(in crate::catalog) fn level_4_feature(&self) -> Option<&'static str> {
-        match self.right {
-            Right::Describe => Some("grants to describe"),
-            _ if self.is_exact => Some("grants on a name without '*'"),
-            _ => self.is_topic.then_some("grants on topics only"),
-        }
-    }
-
     /// The same grant on logs in place of topics, or the reverse.
     pub(in crate::catalog) fn counterpart(&self) -> Self {
         Self { is_topic: !self.is_topic, ..self.clone() }

@@ -37,7 +37,6 @@ pub const USER_NAME_SIZE_MAX: usize = 128;
 /// The user that administers a new cluster.
 pub const FIRST_ADMIN: &str = "admin";
 /// Follows the node's name where its certificate is denied.
-#[doc(hidden)]
 pub const REMOVED: &str = "was removed from the cluster";
 /// Kafka's name for [`Principal::Anonymous`].
 pub const ANONYMOUS: &str = "ANONYMOUS";
@@ -142,9 +141,7 @@ pub struct UserView {
     pub has_password: bool,
 }
 
-/// A [`UserView`] in a reply. Clients of 0.1.1 cannot parse grants on transactions, nor those of 0.1.3 grants
-/// to describe, so those are apart.
-#[doc(hidden)]
+/// A [`UserView`] in a reply. The protocol lists grants on transactions and grants to describe apart.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UserReply {
     #[serde(flatten)]
@@ -205,16 +202,6 @@ impl Default for Policy {
             last_serial: 0,
             revoked_certificates: Arc::default(),
         }
-    }
-}
-
-impl Policy {
-    /// Whether it denies something that a copy made by release 0.1.3 would allow.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needs_level_4(&self) -> bool {
-        let mut grants = self.users.values().flat_map(|user| &user.grants);
-        !self.revoked_certificates.is_empty() || grants.any(|it| it.level_4_feature().is_some())
     }
 }
 
@@ -279,7 +266,6 @@ impl Policy {
     }
 
     /// Whether the users differ from those of a new cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_changed_users(&self) -> bool {
         !are_first_users(&self.users)

@@ -18,13 +18,13 @@ use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::client::{
     AcceptLoss, Append, Fetch, ScrubRequest, StatusRequest, Transfer, TrimRequest,
 };
+use crate::frame::extension::append::{Conditions, Operation};
 use crate::frame::greeting::Hello;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
 use crate::frame::peer::BlockRequest;
-use crate::frame::v2::append::{Conditions, Operation};
 use crate::frame::writer::FrameWriter;
-use crate::frame::{Gate, Kind, Lane, v2};
+use crate::frame::{Gate, Kind, Lane, extension};
 use crate::id::{ClusterId, GroupId, NodeId, UnixSeconds};
 use crate::lease::Command;
 use crate::placement::Placement;
@@ -65,7 +65,7 @@ fn catalog() -> Catalog {
     });
     let logs = [(APP, "app-0"), (OTHER, "other"), (INTERNAL, KAFKA_GROUPS_LOG)];
     let logs = logs.map(|(group, name)| LogName { group: GroupId(group), name: name.into() });
-    let mut catalog = Catalog::founding(Topology::fixed(&voters, &logs, &Placement::SINGLE));
+    let mut catalog = Catalog::founding(Topology::founding(&voters, &logs, &Placement::SINGLE));
     catalog.enable();
     let found = catalog.entry(1, UnixSeconds(1), catalog.found(catalog.topology()));
     catalog.apply(found).unwrap();
@@ -110,7 +110,7 @@ fn guard() -> Guard {
 fn passes(guard: &Guard, remote: &mut Remote, is_handshake: bool, frame: &[u8]) -> bool {
     let mut assembler = Assembler::new(TagPolicy::Exact(tag()));
     assembler.push(frame);
-    guard.check(remote, is_handshake, &assembler.next_any().unwrap().unwrap()) == Verdict::Allow
+    guard.check(remote, is_handshake, &assembler.next().unwrap().unwrap()) == Verdict::Allow
 }
 
 #[test]
@@ -160,15 +160,15 @@ fn every_frame_kind_has_a_rule_for_every_role() {
     let transfer = |group| frame(&Transfer { group, ..Transfer::default() });
     let accept_loss = |group| frame(&AcceptLoss { group, request: 0 });
     let blocks = |group| frame(&BlockRequest { group, ..BlockRequest::default() });
-    let v2_frame = |message: v2::Message| BytesMut::from(message.frame(tag()));
+    let extension_frame = |message: extension::Message| BytesMut::from(message.frame(tag()));
     let mut table = vec![
         (frame(&StatusRequest::default()), KNOWN),
         (frame(&ScrubRequest::default()), ADMINS),
         (frame(&Fetch { group: OTHER, from: u64::MAX, ..Fetch::default() }), KNOWN),
-        (v2_frame(v2::Message::MembersRequest(Default::default())), KNOWN),
-        (v2_frame(v2::Message::MetadataRequest(Default::default())), KNOWN),
+        (extension_frame(extension::Message::MembersRequest(Default::default())), KNOWN),
+        (extension_frame(extension::Message::MetadataRequest(Default::default())), KNOWN),
         // The next test covers its contents.
-        (v2_frame(v2::Message::Call(Default::default())), ROLES),
+        (extension_frame(extension::Message::Call(Default::default())), ROLES),
     ];
     let by_log: [(&dyn Fn(u32) -> BytesMut, _, _); 7] = [
         (&append, "appender owner all admin node", "node"),
@@ -200,7 +200,7 @@ fn every_frame_kind_has_a_rule_for_every_role() {
     }
     let enters = |code: &u8| {
         Kind::from_code(*code).is_some_and(|it| it.enters_on(Lane::Client))
-            || v2::Message::body_size_max(*code, Gate::Lane(Lane::Client)).is_some()
+            || extension::Message::body_size_max(*code, Gate::Lane(Lane::Client)).is_some()
     };
     for code in (0..=u8::MAX).filter(enters) {
         assert!(table.iter().any(|(frame, _)| frame[9] == code), "kind {code} is not in the table");
@@ -370,7 +370,7 @@ fn a_peer_needs_the_certificate_of_the_node_that_it_claims_to_be() {
     // The claimed node becomes known between the two frames of the handshake.
     let mut remote = Remote::new(Credential::Accepted(principal("node")));
     assert!(passes(&Guard::new(tag()), &mut remote, true, &hello(2)));
-    let expect = v2::Expect {
+    let expect = extension::Expect {
         node: 1,
         incarnation: 0,
         revision: 0,
@@ -379,7 +379,7 @@ fn a_peer_needs_the_certificate_of_the_node_that_it_claims_to_be() {
         logs_checksum: 0,
         shard_count: 0,
     };
-    assert!(!passes(&guard, &mut remote, true, &v2::Message::Expect(expect).frame(tag())));
+    assert!(!passes(&guard, &mut remote, true, &extension::Message::Expect(expect).frame(tag())));
 }
 
 #[test]

@@ -179,7 +179,7 @@ impl<'p, 'a> Search<'p, 'a> {
 
     /// The best nodes for a replica in place of `from`, and those that the draft has taken it from.
     fn targets(&self, want: Want<'_>, from: usize) -> Set {
-        let (log, mut found) = (want.log, Set::from_slice(&[from]));
+        let (log, mut found) = (want.log, Set::from(&[from]));
         let is_even = |at: &usize| self.unevenness(self.node(*at), self.node(*at).bytes) == 0;
         for _ in 0..TARGET_COUNT {
             let skipped = &found;

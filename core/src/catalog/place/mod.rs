@@ -34,7 +34,7 @@ const WEIGHT_MIN: u64 = 256 << 10;
 const SIZE_MAX: u64 = 1 << 46;
 
 /// Positions in [`Nodes`].
-type Set = SmallVec<[usize; 8]>;
+type Set = SmallVec<usize, 8>;
 
 /// A log together with its kept log.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,6 @@ use crate::catalog::place::Placer;
 use crate::catalog::{Check, Edit, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::VOTER_COUNT_MAX;
-use crate::topology::Level;
 
 type Logs = BTreeSet<GroupId>;
 
@@ -26,7 +25,6 @@ impl Planner<'_> {
         assignments: &[Vec<NodeId>],
         placer: &Placer<'_>,
     ) -> Result<usize, Refusal> {
-        self.catalog.require_level(Level::V3, "manual assignments")?;
         let factor = assignments.first().map_or(0, Vec::len);
         if names.len() != assignments.len() || assignments.iter().any(|it| it.len() != factor) {
             return Err(invalid("the partitions would have different numbers of replicas".into()));
@@ -59,7 +57,6 @@ impl Planner<'_> {
         assignments: &BTreeMap<String, Vec<NodeId>>,
     ) -> Result<Edit, Refusal> {
         let catalog = self.catalog;
-        catalog.require_level(Level::V3, "reassignments")?;
         let groups = self.find_logs(&Vec::from_iter(assignments.keys().cloned()))?;
         let (mut placer, roster) = (Placer::new(catalog, self.health, &[], &[]), self.roster());
         let mut logs = Vec::new();
@@ -96,7 +93,6 @@ impl Planner<'_> {
         to: NodeId,
     ) -> Result<Edit, Refusal> {
         let (catalog, groups) = (self.catalog, self.find_logs(&[name.to_owned()])?);
-        catalog.require_level(Level::V5, "pinned logs")?;
         let group = *groups.first().expect("it was found");
         let mut placer = Placer::new(catalog, self.health, &[], &[]);
         let (log, voters) = (&catalog.topology.logs[&group], placer.voters(group));
@@ -131,7 +127,6 @@ impl Planner<'_> {
     /// Replaces those of the targets that have stopped working, where another node has room.
     pub(super) fn retarget(&mut self, nodes: &[NodeId]) -> Result<Edit, Refusal> {
         let (catalog, health) = (self.catalog, self.health);
-        catalog.require_level(Level::V5, "new targets")?;
         let running = catalog.running.as_ref().ok_or_else(Refusal::outdated)?;
         let mut bad = nodes.to_vec();
         bad.retain(|it| health.is_bad_target(*it) && !running.names(*it));

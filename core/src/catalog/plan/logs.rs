@@ -15,7 +15,7 @@ use crate::catalog::topics::topic_of_first;
 use crate::catalog::{Catalog, Check, Edit, LogOptions, Refusal, SettingChanges};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{LARGE_RECORD_SIZE_MAX, RECORD_SIZE_MAX, VOTER_COUNT_MAX};
-use crate::topology::{Compaction, Granularity, KAFKA_GROUPS_LOG, Level, Log, Retention, Tiering};
+use crate::topology::{Compaction, Granularity, KAFKA_GROUPS_LOG, Log, Retention, Tiering};
 
 /// Room in an entry for its id, summary and author.
 const ENTRY_OVERHEAD: usize = 4 << 10;
@@ -46,14 +46,14 @@ impl Planner<'_> {
         self.describe_tiering(Tiering::default(), options);
         let settings = settings::changed(Settings::new(), changes);
         self.catalog.check_settings(self.catalog.topology.next_group, &settings)?;
-        let granularity = self.granularity_change(options)?.unwrap_or_default();
+        let granularity = granularity_change(options).unwrap_or_default();
         let mut placer = Placer::new(self.catalog, self.health, &[], &[]);
         let (replicas, has_spare) = match assignments {
             Some(all) => {
                 let count = self.check_assignments(names, all, &placer)?;
                 (Some(count), all.iter().any(|it| it.len() < count))
             }
-            None => (options.replicas, self.has_spare(options)),
+            None => (options.replicas, options.has_spare),
         };
         let count = replicas.unwrap_or(REPLICA_COUNT_DEFAULT.min(placer.node_count()));
         self.check_replica_count(count, &placer)?;
@@ -98,7 +98,7 @@ impl Planner<'_> {
             self.step(format!("grow to {wanted} replicas when the cluster has {wanted} members"));
         }
         let edit = Edit::CreateLogs(NewLogs {
-            wanted: self.storable(wanted),
+            wanted: Some(wanted as u8),
             has_spare,
             is_assigned: assignments.is_some(),
             nodes,
@@ -108,10 +108,10 @@ impl Planner<'_> {
             settings,
             compaction,
             record_size_max: self.record_size_change(options)?.flatten(),
-            storage: Some(options.storage).filter(StorageChange::needs_level_3).unwrap_or_default(),
-            is_topic: is_for_topic
-                && names.first().is_some_and(|it| topic_of_first(it).is_some())
-                && self.catalog.topology.level >= Level::V6,
+            storage: Some(options.storage)
+                .filter(StorageChange::changes_storage)
+                .unwrap_or_default(),
+            is_topic: is_for_topic && names.first().is_some_and(|it| topic_of_first(it).is_some()),
         });
         self.check_entry_size(&edit, names.len())?;
         Ok(edit)
@@ -119,9 +119,7 @@ impl Planner<'_> {
 
     /// Refuses a creation whose entry would not fit in a record.
     fn check_entry_size(&self, edit: &Edit, log_count: usize) -> Result<(), Refusal> {
-        let is_guarded = self.catalog.topology.level >= Level::V2;
-        let size = serde_json::to_vec(edit).expect("plain data").len()
-            + if is_guarded { log_count * SUBJECT_SIZE } else { 0 };
+        let size = serde_json::to_vec(edit).expect("plain data").len() + log_count * SUBJECT_SIZE;
         let room = RECORD_SIZE_MAX - ENTRY_OVERHEAD;
         if size <= room {
             return Ok(());
@@ -133,29 +131,16 @@ impl Planner<'_> {
         Err(Refusal::new(Check::Limit, reason, "create fewer at a time"))
     }
 
-    /// `None` if the options leave the granularity as it is.
-    fn granularity_change(&self, options: &LogOptions) -> Result<Option<Granularity>, Refusal> {
-        let (change, unset) = (options.granularity, Granularity::default());
-        if unset.changed(change) != unset {
-            self.catalog.require_level_2("segment sizes and times")?;
-        }
-        // Below level 2 there is nothing to clear.
-        Ok((change != unset && self.catalog.topology.level >= Level::V2).then_some(change))
-    }
-
     /// `None` if the options leave the limit as it is.
     fn record_size_change(&self, options: &LogOptions) -> Result<Option<Option<u64>>, Refusal> {
         let Some(size) = options.record_size_max.filter(|it| *it != u64::MAX) else {
-            // Below level 3 there is nothing to clear.
-            let clears = self.catalog.topology.level >= Level::V3;
-            return Ok(options.record_size_max.filter(|_| clears).map(|_| None));
+            return Ok(options.record_size_max.map(|_| None));
         };
         if !(RECORD_SIZE_MAX as u64..=LARGE_RECORD_SIZE_MAX as u64).contains(&size) {
             let reason = format!("the size limit of records cannot be {size} bytes");
             let fix = "give a size from 1 MiB to 24 MiB";
             return Err(Refusal::new(Check::Invalid, reason, fix));
         }
-        self.catalog.require_level(Level::V3, "records above 1 MiB")?;
         Ok(Some(Some(size)))
     }
 
@@ -219,7 +204,6 @@ impl Planner<'_> {
     }
 
     pub(super) fn archive_grace(&mut self, seconds: u64) -> Result<Edit, Refusal> {
-        self.catalog.require_level(Level::V5, "grace periods")?;
         self.catalog.require_archive()?;
         self.plan.summary = format!("set the archive's grace period to {seconds} s");
         self.step("after a start of all nodes, keep older objects for that long");
@@ -306,7 +290,7 @@ impl Planner<'_> {
         self.check_in_sync(names.iter().map(|name| (name, options.replicas)), changes)?;
         let recorded = self.recorded_partition(names, &groups, options, changes);
         let settings = self.settings_change(names, changes)?;
-        let granularity = self.granularity_change(options)?;
+        let granularity = granularity_change(options);
         let granularity = granularity.map(|change| (change, groups.iter().copied().collect()));
         let compaction = self.compaction_change(options, &groups)?;
         let storage = self.storage_change(options, &groups)?;
@@ -363,7 +347,7 @@ impl Planner<'_> {
         let mut wanted = Vec::new();
         for group in placer.sorted(Vec::from_iter(groups)) {
             self.resize(&mut placer, group, count, None)?;
-            wanted.extend(self.storable(count).map(|count| (group, count)));
+            wanted.push((group, count as u8));
         }
         self.plan.summary = format!("give {} {}", listed(names), counted(count, "replica"));
         let moves = self.moves(&placer, placer.targets(), Vec::new(), Vec::new())?;
@@ -371,7 +355,7 @@ impl Planner<'_> {
             retention,
             moves: Some(moves.into()),
             wanted,
-            has_spare: self.has_spare(options),
+            has_spare: options.has_spare,
             granularity,
             settings,
             compaction,
@@ -381,17 +365,7 @@ impl Planner<'_> {
         }))
     }
 
-    fn has_spare(&self, options: &LogOptions) -> bool {
-        options.has_spare && self.catalog.topology.level >= Level::V3
-    }
-
-    /// A wanted number of replicas, if every node would store it.
-    fn storable(&self, count: usize) -> Option<u8> {
-        (self.catalog.topology.level >= Level::V2).then_some(count as u8)
-    }
-
     pub(super) fn start_epochs(&mut self, names: &[String]) -> Result<Edit, Refusal> {
-        self.catalog.require_level(Level::V4, "epochs for accepted losses")?;
         let (health, logs) = (self.health, &self.catalog.topology.logs);
         let cuts = self.find_logs(names)?.into_iter().filter_map(|group| {
             let (log, end) = (&logs[&group], health.ends.get(&group)?);
@@ -423,7 +397,7 @@ impl Planner<'_> {
             self.step("delete the offsets of all consumer groups, and all transactional ids");
         }
         let mut terms = self.health.terms.clone();
-        terms.retain(|it, _| groups.contains(it) && self.catalog.topology.level >= Level::V5);
+        terms.retain(|it, _| groups.contains(it));
         let groups = groups.into_iter().collect();
         Ok(Edit::DeleteLogs { groups, terms })
     }
@@ -490,4 +464,9 @@ impl Planner<'_> {
         }
         Ok(())
     }
+}
+
+/// `None` if the options leave the granularity as it is.
+fn granularity_change(options: &LogOptions) -> Option<Granularity> {
+    Some(options.granularity).filter(|change| *change != Granularity::default())
 }

@@ -10,7 +10,7 @@ use crate::catalog::{Check, Duty, Edit, NODE_COUNT_MAX, Refusal};
 use crate::fitness::may_lead;
 use crate::id::{GroupId, NodeId};
 use crate::limits::{ADDRESS_SIZE_MAX, NAME_SIZE_MAX};
-use crate::topology::{CATALOG, Level};
+use crate::topology::CATALOG;
 
 impl Planner<'_> {
     /// A name or address may be taken over from a member that is down, in order to replace it. The name
@@ -191,7 +191,7 @@ impl Planner<'_> {
         lost.iter().for_each(|group| drop(targets.remove(group)));
         let names = self.catalog.names(&leaving);
         let mut moves = self.moves(&placer, targets, adding, leaving)?;
-        moves.successor = successor.filter(|_| self.catalog.topology.level >= Level::V5);
+        moves.successor = successor;
         if lost.is_empty() {
             self.step(format!("remove {names} from the cluster"));
         } else if moves.targets.is_empty() {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JOURNAL_FILE_COUNT, JOURNAL_FILE_SIZE, SHARD_COUNT_MAX};
-use crate::topology::{CATALOG, Level, main_name};
+use crate::topology::{AWAITS_LEVEL, CATALOG, Level, main_name};
 
 /// A plan lists the copies to each node, up to this many.
 const LISTED_NODE_COUNT_MAX: usize = 12;
@@ -37,21 +37,14 @@ struct Planner<'a> {
 }
 
 impl Catalog {
-    /// Checks and plans a change. [`Change::Upgrade`] has no action if the cluster is at the latest
-    /// level, or if the catalog has yet to start.
+    /// Checks and plans a change. [`Change::Upgrade`] has no action if the cluster is at the latest level.
     pub fn plan(
         &self,
         change: &Change,
         health: &Health,
     ) -> Result<(Plan, Option<Action>), Refusal> {
-        if !self.topology.has_catalog() && *change != Change::Upgrade {
-            return Err(Refusal::not_upgraded());
-        }
-        if let Some(feature) = change.level_4_feature() {
-            self.require_level(Level::V4, feature)?;
-        }
-        if let Some(feature) = change.level_6_feature() {
-            self.require_level(Level::V6, feature)?;
+        if !self.topology.takes_writes() {
+            return Err(Refusal::new(Check::NotUpgraded, AWAITS_LEVEL, "then try again"));
         }
         let mut planner = Planner { catalog: self, health, plan: self.empty_plan(health) };
         let unset = SettingChanges::new();
@@ -400,7 +393,6 @@ impl Planner<'_> {
 
     /// Plans each change on the result of those before it.
     fn set_several(&mut self, changes: &[Change]) -> Result<Edit, Refusal> {
-        self.catalog.require_level(Level::V5, "combined settings")?;
         let (mut draft, mut edits, mut summaries) = (self.catalog.clone(), Vec::new(), Vec::new());
         // The plans of both delays describe the result of both.
         if let Some(Change::HealAfter(delay)) =
@@ -469,7 +461,6 @@ impl Planner<'_> {
     }
 
     fn limit_move_rate(&mut self, bytes_per_second: Option<u64>) -> Result<Edit, Refusal> {
-        self.catalog.require_level_2("rate limits")?;
         self.plan.summary = match bytes_per_second {
             // A number without its unit is the likely cause.
             Some(rate @ ..MOVE_RATE_MIN) => {
@@ -537,15 +528,12 @@ impl Planner<'_> {
             let reason = format!("cannot upgrade {node}");
             return Err(Refusal::new(Check::Unreachable, reason, "repair it first"));
         }
-        self.step("mark every data directory as format 8");
-        if !topology.has_catalog() {
-            self.step("start the catalog");
-        }
+        self.step("mark every data directory for the new level");
         self.step(format!("raise the feature level from {} to {}", topology.level.0, level.0));
         self.plan
             .warnings
-            .push("releases before 0.1.7 cannot open the data directories afterwards".into());
-        Ok(topology.has_catalog().then_some(Edit::SetLevel { level }))
+            .push("earlier releases cannot open the data directories afterwards".into());
+        Ok(Some(Edit::SetLevel { level }))
     }
 }
 

@@ -9,7 +9,7 @@ use crate::catalog::settings::{self, Settings, in_sync_warning};
 use crate::catalog::topics::{Topic, topic_of_first};
 use crate::catalog::{Check, LogOptions, Refusal, SettingChanges};
 use crate::id::GroupId;
-use crate::topology::{Level, Log, partition_of, topic_of};
+use crate::topology::{Log, partition_of, topic_of};
 
 /// Whether a change is meant for a whole topic. Tools before 0.1.7 show that only by giving it settings.
 pub(super) fn is_for_topic(options: &LogOptions, changes: &SettingChanges) -> bool {
@@ -36,9 +36,6 @@ impl Planner<'_> {
         for name in topics {
             let first = logs.get(&*format!("{name}-0")).copied();
             let Some(topic) = self.topic_to_follow(name, first, is_for_topic) else {
-                if first.is_none() && !is_for_topic {
-                    self.warn_of_lost_settings(name, &others, &logs);
-                }
                 continue;
             };
             let mut added = Vec::new();
@@ -90,29 +87,10 @@ impl Planner<'_> {
         is_for_topic: bool,
     ) -> Option<Topic> {
         // A topic grows with the settings that it reports, and a new one replaces what is left of an earlier one.
-        if is_for_topic || self.catalog.topology.level < Level::V6 {
+        if is_for_topic {
             return first.filter(|first| self.catalog.starts_topic(first)).map(Topic::of);
         }
         self.catalog.topics.get(name).cloned()
-    }
-
-    /// Without records, a topic's settings are deleted with its first partition.
-    fn warn_of_lost_settings(
-        &mut self,
-        topic: &str,
-        new: &BTreeSet<&str>,
-        logs: &BTreeMap<&str, &Log>,
-    ) {
-        if self.catalog.topology.level < Level::V6
-            && new.contains(&*format!("{topic}-0"))
-            && let Some(second) = logs.get(&*format!("{topic}-1"))
-            && !LogOptions::default().aligns(second, &[&Log::default()])
-        {
-            self.plan.warnings.push(format!(
-                "{topic}-0 gets none of the settings of {topic}-1; if they are partitions of one topic, set its \
-                 settings again with 'ringwood topic alter {topic}'"
-            ));
-        }
     }
 
     /// Gives new partitions their topic's number of replicas, unless the options have one.
@@ -151,7 +129,7 @@ impl Planner<'_> {
         let records = is_for_topic(options, changes)
             && (is_recorded || options.aligns(first, &logs))
             || ends_restore && is_recorded;
-        (records && catalog.topology.level >= Level::V6).then_some(group)
+        records.then_some(group)
     }
 
     /// Refuses retention or compaction for single partitions. Clients see only the topic's, and would trust those.

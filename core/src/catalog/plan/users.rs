@@ -10,7 +10,6 @@ use crate::catalog::access::{
 };
 use crate::catalog::change::listed;
 use crate::catalog::{Check, Edit, Refusal};
-use crate::topology::Level;
 
 fn described(grants: &[Grant]) -> String {
     listed(grants.iter().map(Grant::to_string))
@@ -23,9 +22,6 @@ impl Planner<'_> {
         }
         check_single_user(name)?;
         grants.iter().try_for_each(Grant::validate)?;
-        if grants.iter().any(|it| it.resource == Resource::Transaction) {
-            self.catalog.require_level_2("grants on transactions")?;
-        }
         let mut user = self.existing_or_new(name)?;
         if !user.delegated.is_empty() {
             return Err(Refusal::new(
@@ -119,7 +115,7 @@ impl Planner<'_> {
             _ => (self.existing_or_new(name)?, "set"),
         };
         user.verifiers = verifiers.to_vec();
-        user.has_one_password = verifiers.len() > 1 && self.catalog.topology.level >= Level::V4;
+        user.has_one_password = verifiers.len() > 1;
         if !std::mem::take(&mut user.delegated).is_empty() {
             user.serial = self.catalog.policy.last_serial + 1;
         }
@@ -134,7 +130,6 @@ impl Planner<'_> {
     }
 
     pub(super) fn change_access(&mut self, changes: &[AccessChange]) -> Result<Edit, Refusal> {
-        self.catalog.require_level(Level::V3, "ACLs, quotas and passwords from Kafka clients")?;
         self.catalog.policy.check_changes(changes)?;
         for change in changes {
             if let AccessChange::RevokeCertificate(id) = change {
@@ -188,10 +183,7 @@ impl Planner<'_> {
             return Err(Refusal::new(Check::Limit, reason, "delete users that are not needed"));
         }
         self.step(format!("create user {name}"));
-        Ok(match self.catalog.topology.level >= Level::V3 {
-            true => User::new(self.catalog.policy.last_serial + 1),
-            false => User::default(),
-        })
+        Ok(User::new(self.catalog.policy.last_serial + 1))
     }
 
     fn set_user(&mut self, name: &str, user: Option<User>) -> Result<Edit, Refusal> {

@@ -123,8 +123,7 @@ impl Producer {
             if !is_barred(waiting) {
                 return true;
             }
-            let appended = Effect::Appended { token: waiting.token, outcome: error.outcome() };
-            effects.push_with_error(appended, Some(error));
+            effects.push(Effect::appended(waiting.token, error.outcome(), Some(error)));
             false
         });
     }
@@ -137,10 +136,11 @@ impl Producer {
         }
         while self.queue.front().is_some_and(|w| expired(w.since, w.extra_time)) {
             if let Some(waiting) = self.queue.pop_front() {
-                effects.push(Effect::Appended {
-                    token: waiting.token,
-                    outcome: Outcome::NotCommitted(self.last_reason),
-                });
+                effects.push(Effect::appended(
+                    waiting.token,
+                    Outcome::NotCommitted(self.last_reason),
+                    None,
+                ));
                 self.first_failure.get_or_insert(self.last_reason);
                 self.fail_queue_if_ended(effects);
             }
@@ -164,7 +164,7 @@ impl Producer {
         let error = AppendError::Denied;
         for Waiting { token, .. } in self.queue.drain(..) {
             let outcome = error.outcome();
-            effects.push_with_error(Effect::Appended { token, outcome }, Some(error));
+            effects.push(Effect::appended(token, outcome, Some(error)));
             self.first_failure = self.first_failure.or(error.reason());
         }
         self.fail_queue_if_ended(effects);
@@ -195,10 +195,7 @@ impl Producer {
 
     pub(super) fn fail_queue(&mut self, reason: Reason, effects: &mut Effects) {
         for waiting in self.queue.drain(..) {
-            effects.push(Effect::Appended {
-                token: waiting.token,
-                outcome: Outcome::NotCommitted(reason),
-            });
+            effects.push(Effect::appended(waiting.token, Outcome::NotCommitted(reason), None));
         }
     }
 }

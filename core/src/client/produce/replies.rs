@@ -113,7 +113,6 @@ impl Producer {
                 self.on_gap(position, reply.term, detail, effects)
             }
             AppendResult::NotCommitted { reason, retry_after, .. } => {
-                let reason = sealed.explain(reason);
                 self.last_reason = reason;
                 self.on_refusal(now, position, reason, retry_after, effects)
             }

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use super::{AskError, Request, RequestKind, Requests, WAIT_MAX};
-use crate::client::AppendError;
+use crate::InlineVec;
 use crate::client::effects::{Effect, Effects};
-use crate::client::fetched::Fetched;
+use crate::client::fetched::FetchedBlocks;
 use crate::client::produce::Advice;
 use crate::frame::client::{ArchivedFetchReply, ArchivedTransferReply, ArchivedTrimReply};
-use crate::frame::code::{FetchOutcome, NotCommittedReason, TransferOutcome, TrimOutcome};
+use crate::frame::code::{FetchOutcome, TransferOutcome, TrimOutcome};
+use crate::frame::extension::fetch::{IN_LINE_RETRY_US, Isolation, UNAVAILABLE_RETRY_US};
+use crate::frame::extension::trim::STALE_TOKEN;
 use crate::frame::payload::Payload;
-use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, UNAVAILABLE_RETRY_US};
-use crate::frame::v2::trim::STALE_TOKEN;
 use crate::id::{ConnectionId, Nanos, Offset};
 use crate::log::transactions::Stability;
 
@@ -27,14 +27,23 @@ pub(in crate::client) struct FetchPayload<'a> {
 }
 
 impl FetchPayload<'_> {
-    /// The blocks of a [`Fetched`]. Shared ones go beside the effect, and leave it empty.
-    pub(in crate::client) fn into_blocks(self, token: u64, effects: &mut Effects) -> Bytes {
-        match self.shared {
-            Some(slices) => {
-                effects.share(token, slices);
-                Bytes::new()
-            }
-            None => self.received.contiguous().into_owned().into(),
+    pub(in crate::client) fn into_blocks(
+        self,
+        first_offset: Offset,
+        end_offset: Offset,
+    ) -> FetchedBlocks {
+        let slices = match self.shared {
+            Some(slices) => slices.into(),
+            None => InlineVec::from_iter([self.received.contiguous().into_owned().into()]),
+        };
+        let is_verified = self.shared.is_some();
+        FetchedBlocks {
+            slices,
+            is_verified,
+            body: None,
+            round_trip: Nanos(0),
+            end_offset,
+            first_offset,
         }
     }
 }
@@ -121,13 +130,12 @@ impl Requests {
                     return served;
                 }
                 FetchOutcome::Ok => {
-                    let blocks = payload.into_blocks(token, effects);
                     let known =
                         pending.lost_blocks.as_ref().map(|lost_blocks| lost_blocks.end_offset);
                     let end_offset = known.map_or(end_offset, |known| known.max(end_offset));
                     effects.push(Effect::Fetched {
                         token,
-                        result: Ok(Fetched { blocks, end_offset, first_offset }),
+                        result: Ok(payload.into_blocks(first_offset, end_offset)),
                     });
                     return served;
                 }
@@ -207,9 +215,7 @@ impl Requests {
         effects: &mut Effects,
     ) -> Option<Advice> {
         if reply.outcome == STALE_TOKEN {
-            // The reply does not name the log's token.
-            let cause = AppendError::NotCommitted(NotCommittedReason::Fenced);
-            self.refuse(token, cause, effects);
+            self.refuse(token, AskError::StaleToken, effects);
             return Some(Advice::None);
         }
         let outcome = TrimOutcome::from_code(reply.outcome)?;

@@ -6,8 +6,8 @@
 
 use super::{Cluster, Endpoint, LinkFault, Session, read_welcome, wrong_cluster};
 use crate::frame::Kind;
+use crate::frame::extension::Message;
 use crate::frame::greeting::Welcome;
-use crate::frame::v2::Message;
 use crate::id::{ConnectionId, Nanos};
 use crate::topology::{are_foreign, are_rivals, era_of};
 

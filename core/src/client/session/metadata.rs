@@ -2,8 +2,8 @@
 
 use super::{Cluster, Endpoint, LinkFault, Session, State, wrong_cluster};
 use crate::client::effects::{Effect, Effects};
+use crate::frame::extension::{Message, MetadataRequest};
 use crate::frame::header::ClusterTag;
-use crate::frame::v2::{Message, MetadataRequest};
 use crate::id::{ConnectionId, Nanos};
 use crate::topology::{are_rivals, era_of};
 

@@ -45,12 +45,12 @@ fn records_queued_behind_a_full_window_form_one_append() {
 
 /// Sends an append of `size` bytes to a new log that A leads.
 fn append_to(harness: &mut Harness, group: u32, size: usize) -> Append {
-    harness.input(Input::Append {
-        group: GroupId(group),
-        token: group.into(),
-        since: harness.now,
-        records: Records::one(vec![0; size].into()).unwrap(),
-    });
+    harness.submit(
+        GroupId(group),
+        group.into(),
+        harness.now,
+        Records::one(vec![0; size].into()).unwrap(),
+    );
     harness.answer_probe(FetchOutcome::BeyondEnd, 1, A.0);
     harness.take_append().1
 }
@@ -66,16 +66,11 @@ fn a_busy_client_batches_records_behind_a_small_append() {
         append_to(&mut harness, group, 100);
     }
     // Long polls say nothing about the load.
-    harness.input(Input::Fetch {
-        group: GROUP,
-        token: 0,
-        request: FetchRequest {
-            from: Offset(10),
-            size_max: 1,
-            wait: ms(500),
-            mode: ReadMode::Committed,
-        },
-    });
+    harness.start_fetch(
+        GROUP,
+        0,
+        FetchRequest { from: Offset(10), size_max: 1, wait: ms(500), mode: ReadMode::Committed },
+    );
     harness.take_fetch();
     assert!(has_room(&harness, small), "63 appends are in flight");
 

@@ -48,7 +48,7 @@ fn announce(harness: &mut Harness, connection: ConnectionId, revision: u64) {
         next_group: 8,
         shard_count: 1,
     };
-    harness.client.step_v2(connection, v2::Message::Settings(settings));
+    harness.client.step_extension(connection, extension::Message::Settings(settings));
 }
 
 #[test]
@@ -171,8 +171,8 @@ fn a_removed_node_gets_no_catalog_requests_and_no_reads() {
 }
 
 fn identify(harness: &mut Harness, connection: ConnectionId, identity: u64) {
-    let state = v2::ClusterState { identity, access_revision: 0 };
-    harness.client.step_v2(connection, v2::Message::ClusterState(state));
+    let state = extension::ClusterState { identity, access_revision: 0 };
+    harness.client.step_extension(connection, extension::Message::ClusterState(state));
 }
 
 #[test]

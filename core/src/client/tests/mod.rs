@@ -97,7 +97,7 @@ fn decode(head: &Bytes, payload: &[Bytes]) -> Sent {
     let mut assembler = Assembler::new(TagPolicy::ExactOrHello(ClusterTag::of(CLUSTER)));
     assembler.push(head.clone());
     payload.iter().for_each(|chunk| assembler.push(chunk.clone()));
-    let frame = assembler.next().expect("a valid frame").expect("a complete frame");
+    let frame = assembler.next_frame().expect("a valid frame").expect("a complete frame");
     let sum = frame.payload().sum();
     assert_eq!(frame.header.payload_sum, sum, "the payload matches its checksum");
     match frame.message().expect("a valid body") {
@@ -131,7 +131,7 @@ fn deliver<B: Body>(
     bytes.extend_from_slice(padding(payload.len()));
     let mut assembler = Assembler::new(client.tag_policy());
     assembler.push(bytes.freeze());
-    let frame = assembler.next().expect("a valid frame").expect("a complete frame");
+    let frame = assembler.next_frame().expect("a valid frame").expect("a complete frame");
     client.step(now, Input::Received { connection, frame }, effects);
 }
 
@@ -144,7 +144,7 @@ struct Harness {
     sent: VecDeque<(ConnectionId, Sent)>,
     closed: Vec<ConnectionId>,
     outcomes: Vec<(u64, Outcome)>,
-    fetched: Vec<Result<Fetched, AskError>>,
+    fetched: Vec<Result<FetchedBlocks, AskError>>,
     transferred: Vec<Result<(), AskError>>,
     trimmed: Vec<Result<Offset, AskError>>,
     surveyed: Vec<Vec<NodeReport>>,
@@ -174,6 +174,22 @@ impl Harness {
         self.drain();
     }
 
+    fn submit(&mut self, group: GroupId, token: u64, since: Nanos, records: Records) {
+        let times = (token, since, since);
+        self.client.submit(self.now, group, times, records, Options::default(), &mut self.effects);
+        self.input(Input::Tick);
+    }
+
+    fn start_fetch(&mut self, group: GroupId, token: u64, request: FetchRequest) {
+        self.client.fetch(self.now, group, token, request, (Isolation::None, 0), &mut self.effects);
+        self.input(Input::Tick);
+    }
+
+    fn start_trim(&mut self, token: u64, before: Offset) {
+        self.client.trim(self.now, GROUP, token, before, 0, &mut self.effects);
+        self.input(Input::Tick);
+    }
+
     fn drain(&mut self) {
         while let Some(effect) = self.effects.take_next() {
             match effect {
@@ -185,7 +201,7 @@ impl Harness {
                 }
                 Effect::Close { connection } => self.closed.push(connection),
                 Effect::Welcomed => {}
-                Effect::Appended { token, outcome } => self.outcomes.push((token, outcome)),
+                Effect::Appended { token, outcome, .. } => self.outcomes.push((token, outcome)),
                 Effect::Fetched { result, .. } => self.fetched.push(result),
                 Effect::Transferred { result, .. } => self.transferred.push(result),
                 Effect::Trimmed { result, .. } => self.trimmed.push(result),
@@ -238,7 +254,7 @@ impl Harness {
     fn append(&mut self, token: u64) {
         let records = Records::one(Bytes::from(format!("record {token}"))).unwrap();
         let since = self.now;
-        self.input(Input::Append { group: GROUP, token, since, records });
+        self.submit(GROUP, token, since, records);
     }
 
     /// Answers a named producer's request for the log's end, which is 10.
@@ -333,16 +349,16 @@ impl Harness {
         let mut harness = Self::new(config);
         let (a, node) = harness.accept();
         assert_eq!(node, A);
-        harness.input(Input::Fetch {
-            group: GROUP,
-            token: u64::MAX,
-            request: FetchRequest {
+        harness.start_fetch(
+            GROUP,
+            u64::MAX,
+            FetchRequest {
                 from: Offset(0),
                 size_max: 1,
                 wait: Nanos(0),
                 mode: ReadMode::Committed,
             },
-        });
+        );
         harness.answer_probe(FetchOutcome::BeyondEnd, 1, 0);
         let (_, fetch) = harness.take_fetch();
         harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));

@@ -132,7 +132,7 @@ impl World {
                     self.at(at, Event::ToNode(connection, decode(&head, &payload)));
                 }
                 Effect::Close { connection } => self.unlink(connection),
-                Effect::Appended { token, outcome } => {
+                Effect::Appended { token, outcome, .. } => {
                     let before = self.outcomes.insert(token, outcome);
                     assert_eq!(before, None, "one outcome for append {token}");
                 }
@@ -188,12 +188,16 @@ impl World {
         self.offered += 1;
         let record = Bytes::copy_from_slice(&token.to_le_bytes());
         let since = self.now;
-        self.step(Input::Append {
-            group: GROUP,
-            token,
+        let records = Records::one(record).unwrap();
+        self.client.submit(
             since,
-            records: Records::one(record).unwrap(),
-        });
+            GROUP,
+            (token, since, since),
+            records,
+            <_>::default(),
+            &mut self.effects,
+        );
+        self.step(Input::Tick);
     }
 
     /// Runs until `end`, or until there is nothing to do.

@@ -42,11 +42,7 @@ fn a_trim_is_reported_only_once_the_announced_metadata_has_arrived() {
 
 impl Harness {
     fn fetch(&mut self, wait: Nanos, mode: ReadMode) {
-        self.input(Input::Fetch {
-            group: GROUP,
-            token: 1,
-            request: FetchRequest { from: Offset(5), size_max: 1 << 20, wait, mode },
-        });
+        self.start_fetch(GROUP, 1, FetchRequest { from: Offset(5), size_max: 1 << 20, wait, mode });
     }
 }
 
@@ -71,7 +67,7 @@ fn a_long_poll_is_split_and_continues_at_the_next_leader() {
     let reply = fetch_reply(fetch.request, FetchOutcome::Ok, 2, B.0);
     harness.reply_with(b, &reply, b"0123456789abcdef");
     let fetched = harness.fetched.pop().unwrap().unwrap();
-    assert_eq!(&fetched.blocks[..], b"0123456789abcdef");
+    assert_eq!(fetched.slices().concat(), b"0123456789abcdef");
     assert!(fetched.records(GROUP, Offset(0)).is_err(), "these bytes are not a valid block");
 }
 
@@ -206,14 +202,13 @@ fn a_trim_is_retried_until_it_gets_a_final_reply() {
         }
         other => panic!("not a trim: {other:?}"),
     };
-    let ask = Input::Trim { group: GROUP, token: 1, before: Offset(64) };
     let answer_probe = |harness: &mut Harness| match harness.take_sent() {
         (connection, Sent::Trim(trim)) if trim.before == u64::MAX => {
             harness.reply(connection, &reply(trim.request, TrimOutcome::BeyondEnd, A));
         }
         other => panic!("not a probe: {other:?}"),
     };
-    harness.input(ask);
+    harness.start_trim(1, Offset(64));
     answer_probe(&mut harness);
     let (_, request) = take(&mut harness);
     harness.reply(a, &reply(request, TrimOutcome::Busy, A));
@@ -231,7 +226,7 @@ fn a_trim_is_retried_until_it_gets_a_final_reply() {
     harness.reply(b, &reply(request, TrimOutcome::Done, B));
     assert_eq!(harness.trimmed, [Ok(Offset(70))]);
     let (mut harness, _) = Harness::led();
-    harness.input(Input::Trim { group: GROUP, token: 1, before: Offset(91) });
+    harness.start_trim(1, Offset(91));
     answer_probe(&mut harness);
     assert!(harness.sent.is_empty(), "a refused trim never leaves the client");
     let end_offset = Offset(90);
@@ -357,7 +352,7 @@ fn a_leader_that_commits_slowly_keeps_its_connection() {
 
 #[test]
 fn extra_time_lengthens_the_timeout_of_one_append() {
-    use crate::frame::v2::append::Operation;
+    use crate::frame::extension::append::Operation;
     for operation in [Operation::Append, Operation::Sequenced] {
         let mut harness = Harness::new(config(ms(1_000), 1));
         for (token, extra_time) in [(1, ms(0)), (2, ms(2_000))] {
@@ -426,7 +421,7 @@ fn corrupt_blocks_are_fetched_from_another_replica() {
         let reply = fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1);
         harness.reply_with(c, &reply, b"0123456789abcdef");
         let fetched = harness.fetched.pop().unwrap().unwrap();
-        assert_eq!(&fetched.blocks[..], b"0123456789abcdef");
+        assert_eq!(fetched.slices().concat(), b"0123456789abcdef");
         assert_eq!(fetched.end_offset, Offset(10));
     }
 }
@@ -474,7 +469,7 @@ fn a_fetch_that_waits_in_line_is_resent_at_once_and_does_not_time_out() {
         let (_, fetch) = harness.take_fetch();
         harness.pass(ms(750));
         let in_line = FetchReply {
-            retry_after_us: v2::fetch::IN_LINE_RETRY_US,
+            retry_after_us: extension::fetch::IN_LINE_RETRY_US,
             ..fetch_reply(fetch.request, FetchOutcome::Busy, 1, 1)
         };
         harness.reply(a, &in_line);
@@ -491,7 +486,7 @@ impl Harness {
             wait: ms(0),
             mode: ReadMode::Committed,
         };
-        self.input(Input::Fetch { group: GROUP, token, request });
+        self.start_fetch(GROUP, token, request);
         let Some((_, Sent::Fetch(fetch))) = self.sent.pop_back() else {
             panic!("no fetch was sent");
         };
@@ -574,7 +569,7 @@ fn the_timers_of_idle_logs_wake_the_client_once() {
         FetchRequest { from: Offset(0), size_max: 1, wait: Nanos(0), mode: ReadMode::AnyReplica };
     for token in 0..20 {
         let group = GroupId(100 + token as u32);
-        harness.input(Input::Fetch { group, token, request });
+        harness.start_fetch(group, token, request);
         let (connection, fetch) = harness.take_fetch();
         harness.reply(connection, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
         harness.now = harness.now.after(ms(1));

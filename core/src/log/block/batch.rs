@@ -251,7 +251,6 @@ impl<'a> Batch<&'a [u8]> {
 
 impl Batch {
     /// The bytes from a position on, without copying them.
-    #[doc(hidden)]
     pub fn slice(&self, start: usize) -> Bytes {
         self.0.slice(start..)
     }

@@ -124,7 +124,7 @@ mod tests {
     use bytes::BufMut;
 
     use super::*;
-    use crate::client::{Fetched, FetchedBlocks};
+    use crate::client::FetchedBlocks;
     use crate::id::{Epoch, GroupId, ProducerId, Term};
     use crate::log::block::BlockKind;
     use crate::log::block::batch::{ATTRIBUTES_AT, Batch, seal};
@@ -187,11 +187,7 @@ mod tests {
     fn old_and_current_clients_read_the_same_records_in_bounded_steps() {
         let stored = block();
         let read = |blocks: Bytes, from: u64| {
-            let fetched = FetchedBlocks::from(Fetched {
-                blocks,
-                end_offset: Offset(47),
-                first_offset: Offset(0),
-            });
+            let fetched = FetchedBlocks::new(blocks, Offset(0), Offset(47));
             let records = fetched.records(GROUP, Offset(from)).unwrap();
             (records, fetched.marks(Offset(from)).next().unwrap())
         };

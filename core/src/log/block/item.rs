@@ -10,7 +10,7 @@ use std::fmt;
 use super::fields::{put_u32, put_u64, u32_at, u64_at};
 use crate::frame::sum::{Sum, crc32c};
 use crate::id::{GroupId, NodeId, Term};
-use crate::log::{Doubt, HardState};
+use crate::log::{HardState, PossibleLoss};
 
 pub(crate) const ITEM_HEADER_SIZE: usize = 16;
 /// Item sizes are multiples of this, which keeps every header aligned.
@@ -162,12 +162,12 @@ pub(crate) fn check_sum<'a>(bytes: &'a [u8], header: &ItemHeader) -> Result<&'a 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VoterState {
     pub(crate) hard: HardState,
-    pub(crate) doubt: Doubt,
+    pub(crate) possible_loss: PossibleLoss,
     /// The log's last block is missing, and only the damaged flush shows that it existed.
     pub(crate) ends_in_hole: bool,
 }
 
-/// The bit above the `Doubt` flags in the detail byte.
+/// The bit above the `PossibleLoss` flags in the detail byte.
 const DETAIL_ENDS_IN_HOLE: u8 = 8;
 
 /// The hard state of `group` as an item.
@@ -179,7 +179,7 @@ pub(crate) fn write_hard_state(group: GroupId, voter: &VoterState) -> [u8; HARD_
     ItemHeader {
         size: HARD_STATE_SIZE as u32,
         kind: ItemKind::HardState,
-        detail: voter.doubt.code() | ends_in_hole,
+        detail: voter.possible_loss.code() | ends_in_hole,
         sum: 0,
         group,
     }
@@ -196,7 +196,8 @@ pub(crate) fn check_hard_state(bytes: &[u8]) -> Result<(GroupId, VoterState), It
     if header.kind != ItemKind::HardState {
         return Err(ItemError::Kind);
     }
-    let doubt = Doubt::from_code(header.detail & !DETAIL_ENDS_IN_HOLE).ok_or(ItemError::Detail)?;
+    let possible_loss =
+        PossibleLoss::from_code(header.detail & !DETAIL_ENDS_IN_HOLE).ok_or(ItemError::Detail)?;
     if header.size as usize != HARD_STATE_SIZE {
         return Err(ItemError::Size);
     }
@@ -204,7 +205,8 @@ pub(crate) fn check_hard_state(bytes: &[u8]) -> Result<(GroupId, VoterState), It
     let vote = u64_at(bytes, VOTE_AT);
     let hard =
         HardState { term: Term(u64_at(bytes, TERM_AT)), vote: (vote != 0).then_some(NodeId(vote)) };
-    let voter = VoterState { hard, doubt, ends_in_hole: header.detail & DETAIL_ENDS_IN_HOLE != 0 };
+    let voter =
+        VoterState { hard, possible_loss, ends_in_hole: header.detail & DETAIL_ENDS_IN_HOLE != 0 };
     Ok((header.group, voter))
 }
 
@@ -217,7 +219,7 @@ mod tests {
         let hard = HardState { term: Term(7), vote: Some(NodeId(42)) };
         let voter = |code: u8| VoterState {
             hard,
-            doubt: Doubt::from_code(code % 8).expect("three bits"),
+            possible_loss: PossibleLoss::from_code(code % 8).expect("three bits"),
             ends_in_hole: code >= 8,
         };
         for voter in (0..16).map(voter) {

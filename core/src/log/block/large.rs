@@ -124,7 +124,6 @@ impl Stub {
 
 impl<'a> Append<'a> {
     /// The stub that is its payload, if any.
-    #[doc(hidden)]
     #[must_use]
     pub fn stub(self) -> Option<Stub> {
         Stub::of_payload(self.payload).filter(|_| self.header.record_count > 0)
@@ -145,14 +144,12 @@ impl<'a> Append<'a> {
 
 impl<'a> Block<'a> {
     /// The stub that it holds, if any.
-    #[doc(hidden)]
     #[must_use]
     pub fn stub(&self) -> Option<Stub> {
         self.appends().next()?.stub()
     }
 
     /// Its bytes of a body, if it is a fragment.
-    #[doc(hidden)]
     #[must_use]
     pub fn fragment(&self) -> Option<&'a [u8]> {
         if self.header.kind != BlockKind::Configuration {

@@ -17,15 +17,12 @@
 //! Each append header stores the client's payload checksum, so building a block takes only one
 //! checksum pass over the payload.
 
-#[doc(hidden)]
 pub mod batch;
 pub mod builder;
 mod compression;
-#[doc(hidden)]
 pub mod expand;
 pub(super) mod fields;
 pub(super) mod item;
-#[doc(hidden)]
 pub mod large;
 pub(crate) mod message;
 mod payload;
@@ -553,7 +550,7 @@ impl<'a> Block<'a> {
     }
 
     /// The values of its records in order, each with its offset. Those in a stored Kafka batch are left
-    /// out, because they may be compressed; [`Fetched::records`](crate::client::Fetched::records) has them.
+    /// out, because they may be compressed; [`FetchedBlocks::records`](crate::client::FetchedBlocks::records) has them.
     /// So are those of a large append.
     pub fn records(&self) -> impl Iterator<Item = (Offset, &'a [u8])> + use<'a> {
         let records =

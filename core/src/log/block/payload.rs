@@ -118,7 +118,6 @@ impl<'a> Records<'a> {
 
 impl<'a> Append<'a> {
     /// The stored Kafka batch that is its payload, if any.
-    #[doc(hidden)]
     #[must_use]
     pub fn batch(self) -> Option<Batch<&'a [u8]>> {
         Batch::of_payload(self.payload)
@@ -150,7 +149,6 @@ impl<'a> Append<'a> {
     }
 
     /// A copy of its records, whether they are native or in a batch. Those in fragments are left out.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_messages(self) -> Vec<Message> {
         if let Some(body) = self.inline_body() {

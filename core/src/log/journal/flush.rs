@@ -58,7 +58,7 @@ pub struct FlushHeader {
     /// CRC-32C of this header.
     pub sum: u32,
     /// The journal generation, incremented on every open.
-    pub life: u64,
+    pub generation: u64,
     /// The flush's position in the journal.
     pub lsn: Lsn,
     /// Consecutive from 1, across generations.
@@ -149,7 +149,7 @@ impl FlushHeader {
         let flags = bytes[FLAGS_AT];
         let header = Self {
             sum,
-            life: u64_at(bytes, LIFE_AT),
+            generation: u64_at(bytes, LIFE_AT),
             lsn: Lsn(u64_at(bytes, LSN_AT)),
             sequence: u64_at(bytes, SEQUENCE_AT),
             size: u32_at(bytes, SIZE_AT),
@@ -180,7 +180,7 @@ impl FlushHeader {
             && self.lsn.0.is_multiple_of(SECTOR_SIZE as u64)
             && self.durable_through <= self.lsn
             && self.lsn.0 < 1 << 62
-            && self.life < 1 << 62
+            && self.generation < 1 << 62
             && self.sequence < 1 << 62
     }
 
@@ -189,7 +189,7 @@ impl FlushHeader {
         let mut bytes = [0; FLUSH_HEADER_SIZE];
         put_u32(&mut bytes, 0, MAGIC);
         put_u32(&mut bytes, SUM_AT, self.sum);
-        put_u64(&mut bytes, LIFE_AT, self.life);
+        put_u64(&mut bytes, LIFE_AT, self.generation);
         put_u64(&mut bytes, LSN_AT, self.lsn.0);
         put_u64(&mut bytes, SEQUENCE_AT, self.sequence);
         put_u32(&mut bytes, SIZE_AT, self.size);

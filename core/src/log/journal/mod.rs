@@ -53,7 +53,7 @@ use crate::log::cache::Cache;
 use crate::log::recovery::lost_ranges::{self, LostRange};
 pub use crate::log::recovery::recovered::JournalRecovered;
 use crate::log::recovery::recovered::{EncodedCheckpoint, GroupState};
-use crate::log::{Doubt, Entry, HardState, Place};
+use crate::log::{Entry, HardState, Place, PossibleLoss};
 pub use space::Pressure;
 pub(crate) use tombstone::Tombstone;
 pub(crate) use window::Window;
@@ -78,7 +78,7 @@ pub struct Store {
     pub runs: InlineVec<Bytes>,
     /// This is the generation's first write: sync every journal file before it. Recovery may have
     /// read bytes from the drive's cache, and they count as durable once this write completes.
-    pub opens_life: bool,
+    pub opens_generation: bool,
 }
 
 #[derive(Debug)]
@@ -106,7 +106,7 @@ enum BlockOrigin {
 pub struct Journal {
     ring: Ring,
     node_tag: u32,
-    life: u64,
+    generation: u64,
     pub(crate) window: Window,
     pub(crate) cache: Cache,
     groups: BTreeMap<GroupId, GroupState>,
@@ -164,7 +164,7 @@ impl Journal {
         let mut journal = Self {
             ring,
             node_tag: recovered.node_tag,
-            life: recovered.life + 1,
+            generation: recovered.generation + 1,
             window: Window::new(slab_size, window_count),
             cache: Cache::new(slab_size),
             checkpoints_size: checkpoints.map(|checkpoint| checkpoint.item.len()).sum(),
@@ -449,16 +449,18 @@ impl Journal {
     }
 
     /// Sets a group's possible-loss flags. They are stored with its next hard state.
-    pub fn set_doubt(&mut self, group: GroupId, doubt: Doubt) {
+    pub fn set_possible_loss(&mut self, group: GroupId, possible_loss: PossibleLoss) {
         let voter = &mut self.groups.entry(group).or_default().voter;
-        voter.doubt = doubt;
-        voter.ends_in_hole &= doubt.holes;
+        voter.possible_loss = possible_loss;
+        voter.ends_in_hole &= possible_loss.holes;
     }
 
     /// A group's current possible-loss flags.
     #[must_use]
-    pub fn doubt(&self, group: GroupId) -> Doubt {
-        self.groups.get(&group).map_or_else(Doubt::default, |state| state.voter.doubt)
+    pub fn possible_loss(&self, group: GroupId) -> PossibleLoss {
+        self.groups
+            .get(&group)
+            .map_or_else(PossibleLoss::default, |state| state.voter.possible_loss)
     }
 
     /// Adds a checkpoint, in a new write batch if needed. `None` is backpressure, and nothing was

@@ -101,7 +101,7 @@ impl Journal {
         assert!(size <= run.limit, "each item was checked to fit");
         let mut header = FlushHeader {
             sum: 0,
-            life: self.life,
+            generation: self.generation,
             lsn: run.lsn,
             sequence: self.sequence + 1,
             size: size as u32,

@@ -74,7 +74,8 @@ impl Tombstone {
 impl VoterState {
     /// A deleted replica lacks no blocks, but a lost vote stays lost.
     pub(in crate::log) fn forget_blocks(&mut self) {
-        (self.doubt.log, self.doubt.holes, self.ends_in_hole) = (false, false, false);
+        (self.possible_loss.log, self.possible_loss.holes, self.ends_in_hole) =
+            (false, false, false);
     }
 }
 

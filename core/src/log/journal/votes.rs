@@ -54,7 +54,7 @@ pub(crate) fn write_votes(run: &mut BytesMut, header: &FlushHeader, votes: &[Vot
     assert_eq!(start + votes_size(votes.len()), header.size as usize, "counted in the size");
     run.put_u32_le(MAGIC);
     run.put_u32_le(0);
-    run.put_u64_le(header.life);
+    run.put_u64_le(header.generation);
     run.put_u64_le(header.lsn.0);
     run.put_u32_le(votes.len() as u32);
     run.put_u32_le(votes_size(votes.len()) as u32);
@@ -98,7 +98,7 @@ impl<'a> Votes<'a> {
         let (votes, padding) = bytes[VOTES_AT..].split_at(count * VOTE_SIZE);
         let header = FlushHeader::read(&bytes[FLUSH_HEADER_AT..]).ok()?;
         let fits = header.lsn == Lsn(u64_at(bytes, LSN_AT))
-            && header.life == u64_at(bytes, LIFE_AT)
+            && header.generation == u64_at(bytes, LIFE_AT)
             && all_zero(padding);
         fits.then_some(Self { header, votes })
     }

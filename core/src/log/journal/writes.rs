@@ -37,7 +37,7 @@ impl Journal {
             slot,
             position,
             runs,
-            opens_life: !opened && !bugs::is_on(Bug::NoSyncAfterRecovery),
+            opens_generation: !opened && !bugs::is_on(Bug::NoSyncAfterRecovery),
         })
     }
 
@@ -78,7 +78,7 @@ impl Journal {
         let durable_through = self.durable();
         PersistRecord {
             durable_through,
-            life: self.life,
+            generation: self.generation,
             last: if durable_through == self.head { self.last.clone() } else { Summary::default() },
         }
     }
@@ -98,7 +98,7 @@ impl Journal {
 
     /// The journal generation.
     #[must_use]
-    pub fn life(&self) -> u64 {
-        self.life
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 }

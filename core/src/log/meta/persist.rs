@@ -37,7 +37,7 @@ pub struct PersistRecord {
     /// A flush boundary below which the journal was durable.
     pub durable_through: Lsn,
     /// The journal generation that wrote this record.
-    pub life: u64,
+    pub generation: u64,
     /// Summary of the last durable flush.
     pub(in crate::log) last: Summary,
 }
@@ -47,7 +47,7 @@ impl PersistRecord {
     #[must_use]
     pub fn encode(&self, node_tag: u32) -> [u8; SECTOR_SIZE] {
         let mut bytes = [0; SECTOR_SIZE];
-        put_u64(&mut bytes, LIFE_AT, self.life);
+        put_u64(&mut bytes, LIFE_AT, self.generation);
         put_u64(&mut bytes, DURABLE_THROUGH_AT, self.durable_through.0);
         let mut summary = BytesMut::new();
         self.last.write(&mut summary);
@@ -60,7 +60,7 @@ impl PersistRecord {
     #[must_use]
     pub fn newest(file: &[u8], node_tag: u32) -> Option<(Self, usize)> {
         let valid = valid_sectors(file, |bytes| Self::check(bytes, node_tag));
-        valid.max_by_key(|(record, at)| (record.durable_through, record.life, *at))
+        valid.max_by_key(|(record, at)| (record.durable_through, record.generation, *at))
     }
 
     /// The corrupt or missing sectors. A crash can corrupt at most one.
@@ -78,7 +78,7 @@ impl PersistRecord {
         let summary = &bytes[SUMMARY_AT..];
         let record = Self {
             durable_through: Lsn(u64_at(bytes, DURABLE_THROUGH_AT)),
-            life: u64_at(bytes, LIFE_AT),
+            generation: u64_at(bytes, LIFE_AT),
             last: Summary::check(summary).ok()?,
         };
         let end = ItemHeader::read(summary).ok()?.size as usize;
@@ -97,7 +97,7 @@ mod tests {
     fn record(sectors: u64) -> PersistRecord {
         PersistRecord {
             durable_through: Lsn(sectors * SECTOR_SIZE as u64),
-            life: 3,
+            generation: 3,
             last: Summary::default(),
         }
     }
@@ -123,8 +123,11 @@ mod tests {
     #[test]
     fn out_of_range_values_are_rejected() {
         for through in [1, SECTOR_SIZE as u64 + 512, u64::MAX] {
-            let record =
-                PersistRecord { durable_through: Lsn(through), life: 1, last: Summary::default() };
+            let record = PersistRecord {
+                durable_through: Lsn(through),
+                generation: 1,
+                last: Summary::default(),
+            };
             assert_eq!(PersistRecord::check(&record.encode(TAG), TAG), None);
         }
     }

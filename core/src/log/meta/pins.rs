@@ -1,6 +1,6 @@
 //! The pins file: this node's recent starts, and the last start seen from each other voter.
 //!
-//! A start is a journal generation (`life`) and a random number. Comparing a peer's hello with its
+//! A start is a journal generation (`generation`) and a random number. Comparing a peer's hello with its
 //! pin detects a directory that was wiped (new incarnation), restored from a backup (older
 //! generation) or copied (different numbers). The shard decides what to reject.
 //!
@@ -29,7 +29,6 @@ use crate::limits::{GROUP_COUNT_MAX, SECTOR_SIZE, START_COUNT_MAX, VOTER_COUNT_M
 use crate::log::block::fields::{all_zero, put_u32, put_u64, u32_at, u64_at};
 
 pub(crate) use pages::Change;
-#[doc(hidden)]
 pub use pages::{PINS_FILE_SIZE_MAX, PinsFile};
 
 /// Bytes of one page of the file: two sectors. A cluster without a catalog needs only one page.
@@ -57,7 +56,7 @@ const KIND: SectorKind =
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Start {
     /// The journal generation.
-    pub life: u64,
+    pub generation: u64,
     /// A random number, never 0.
     pub number: u64,
 }
@@ -185,8 +184,8 @@ impl Pins {
 
     /// The latest journal generation; 0 before the first start.
     #[must_use]
-    pub fn life(&self) -> u64 {
-        self.starts.first().map_or(0, |start| start.life)
+    pub fn generation(&self) -> u64 {
+        self.starts.first().map_or(0, |start| start.generation)
     }
 }
 
@@ -213,12 +212,12 @@ fn pin_at(bytes: &[u8], at: usize) -> Pin {
 }
 
 fn put_start(bytes: &mut [u8], at: usize, start: &Start) {
-    put_u64(bytes, at, start.life);
+    put_u64(bytes, at, start.generation);
     put_u64(bytes, at + 8, start.number);
 }
 
 fn start_at(bytes: &[u8], at: usize) -> Start {
-    Start { life: u64_at(bytes, at), number: u64_at(bytes, at + 8) }
+    Start { generation: u64_at(bytes, at), number: u64_at(bytes, at + 8) }
 }
 
 const _: () = assert!(PINS_AT == 1056 && STOPPED_AT == 1280 && MORE_STOPPED_AT == 1920);
@@ -231,7 +230,7 @@ mod tests {
     const TAG: u32 = 77;
 
     fn pins(sequence: u64) -> Pins {
-        let start = |life| Start { life, number: life * 1_000 + 7 };
+        let start = |generation| Start { generation, number: generation * 1_000 + 7 };
         let pin = |node| Pin {
             node: NodeId(node),
             incarnation: Incarnation(node + 100),

@@ -47,8 +47,7 @@ pub struct LogImage {
     voters: Vec<NodeId>,
     producers: Producers,
     last: Base,
-    /// `None` if nodes of the cluster's level may not know index blocks.
-    time_index: Option<TimeIndexWriter>,
+    time_index: TimeIndexWriter,
     /// The last one is of the active segment.
     parts: Vec<SegmentPart>,
 }
@@ -62,7 +61,6 @@ impl LogImage {
         voters: Vec<NodeId>,
         segment_size_max: u64,
         log_count: usize,
-        has_time_index: bool,
     ) -> Self {
         // Index 1 and segment 0 start at offset 0. Other logs continue after a block that no replica has.
         let skipped = u32::from(header.first_offset.0 > 0);
@@ -82,7 +80,7 @@ impl LogImage {
             voters,
             producers,
             last,
-            time_index: has_time_index.then(TimeIndexWriter::default),
+            time_index: TimeIndexWriter::default(),
             parts: Vec::new(),
         }
     }
@@ -110,20 +108,16 @@ impl LogImage {
 
     /// Adds an index block before this block, if a leader would.
     fn index_times(&mut self, block: &Block<'_>) {
-        let Some(mut writer) = self.time_index.take() else {
-            return;
-        };
         // All blocks are committed, so their terms do not matter.
         let entry = Entry { term: Term(1), ..entry_of(block.header()) };
         if entry.record_count > 0
             && block.stub().is_none()
-            && writer.is_due(CATCH_UP_SIZE, entry.term, entry.first_offset.0)
-            && let Some(payload) = writer.close_interval(self.producers.state().time)
+            && self.time_index.is_due(CATCH_UP_SIZE, entry.term, entry.first_offset.0)
+            && let Some(payload) = self.time_index.close_interval(self.producers.state().time)
         {
             self.push_append(BlockKind::Configuration, &opaque_append(&payload), &payload);
         }
-        writer.on_block(&entry, block.own_time_mark());
-        self.time_index = Some(writer);
+        self.time_index.on_block(&entry, block.own_time_mark());
     }
 
     /// Adds one append of these records.

@@ -146,9 +146,11 @@ fn items(header: &FlushHeader, bytes: &Bytes) -> Vec<ItemPiece> {
 fn seen(item: &Item<'_>) -> ItemSeen {
     match item {
         Item::Block(block) => ItemSeen::Block(*block.header()),
-        Item::HardState { group, voter } => {
-            ItemSeen::HardState { group: *group, hard: voter.hard, doubt: voter.doubt }
-        }
+        Item::HardState { group, voter } => ItemSeen::HardState {
+            group: *group,
+            hard: voter.hard,
+            possible_loss: voter.possible_loss,
+        },
         Item::Checkpoint(checkpoint) => ItemSeen::Checkpoint(checkpoint.clone()),
         Item::Tombstone(group, tombstone) => ItemSeen::Checkpoint(Checkpoint {
             group: *group,

@@ -6,7 +6,6 @@
 //! [`Rebuild`] reconstructs a damaged segment.
 
 mod audit;
-#[doc(hidden)]
 pub mod image;
 mod journal;
 mod rebuild;
@@ -22,7 +21,7 @@ use crate::log::journal::flush::{FlushError, FlushHeader};
 use crate::log::recovery::DiskFault;
 use crate::log::segment::footer::SegmentFooter;
 use crate::log::segment::{SegmentError, SegmentHeader, SegmentState};
-use crate::log::{Doubt, HardState};
+use crate::log::{HardState, PossibleLoss};
 
 pub use audit::{Audit, End, Fault, FaultKind, Findings};
 pub use journal::JournalPieces;
@@ -100,7 +99,7 @@ pub enum ItemSeen {
         /// The term and the vote.
         hard: HardState,
         /// Possible-loss flags.
-        doubt: Doubt,
+        possible_loss: PossibleLoss,
     },
     /// A checkpoint. A deleted replica's tombstone appears as one that restores index 0.
     Checkpoint(Checkpoint),

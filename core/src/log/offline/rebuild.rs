@@ -104,7 +104,6 @@ impl Rebuild {
     }
 
     /// Like [`take`](Self::take), for the valid blocks at the start of `bytes`.
-    #[doc(hidden)]
     pub fn take_all(&mut self, bytes: &Bytes) {
         for block in blocks(bytes).map_while(Result::ok) {
             if block.header().group == self.header.group {

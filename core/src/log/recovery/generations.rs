@@ -43,12 +43,12 @@ impl Generations {
         let mut by_generation = BTreeMap::new();
         for opening in scan.headers().filter(|header| header.opens) {
             if let Some(lost_ranges) = lost_ranges_of(ring, disk, scan, opening)? {
-                by_generation.insert(opening.life, (*opening, lost_ranges));
+                by_generation.insert(opening.generation, (*opening, lost_ranges));
             }
         }
         let mut generations =
-            Self { recorded: (recorded.life, recorded.durable_through), ..Self::default() };
-        for (life, (opening, lost_ranges)) in by_generation.into_iter().rev() {
+            Self { recorded: (recorded.generation, recorded.durable_through), ..Self::default() };
+        for (generation, (opening, lost_ranges)) in by_generation.into_iter().rev() {
             // Skip a generation that a later one did not see.
             let is_lost =
                 |lost_range: &LostRange| (lost_range.from..lost_range.to).contains(&opening.lsn);
@@ -56,7 +56,7 @@ impl Generations {
                 continue;
             }
             generations.latest.get_or_insert(opening);
-            generations.openings.insert(life, opening.sequence);
+            generations.openings.insert(generation, opening.sequence);
             for lost_range in lost_ranges {
                 if lost_range.from < lost_range.to && lost_range.to <= opening.lsn {
                     generations.lost_ranges.entry(lost_range.from).or_insert(lost_range);
@@ -68,11 +68,11 @@ impl Generations {
 
     /// Whether a newer generation truncated the journal before this flush.
     pub(super) fn is_stale(&self, header: &FlushHeader) -> bool {
-        let newer = (Bound::Excluded(header.life), Bound::Unbounded);
+        let newer = (Bound::Excluded(header.generation), Bound::Unbounded);
         let next = self.openings.range(newer).next();
-        let (life, through) = self.recorded;
+        let (generation, through) = self.recorded;
         let is_stale = next.is_some_and(|(_, sequence)| *sequence <= header.sequence)
-            || header.life < life && header.lsn >= through;
+            || header.generation < generation && header.lsn >= through;
         is_stale && !bugs::is_on(Bug::JournalGapIgnored)
     }
 
@@ -90,7 +90,7 @@ fn lost_ranges_of(
     opening: &FlushHeader,
 ) -> Result<Option<Vec<LostRange>>, RecoveryError> {
     let mut all = None;
-    let same_generation = |header: &&FlushHeader| header.life == opening.life;
+    let same_generation = |header: &&FlushHeader| header.generation == opening.generation;
     for header in scan.headers_from(opening.lsn).filter(same_generation) {
         let (slot, position) = ring.locate(header.lsn);
         let bytes = disk.bytes(slot, position, header.size as usize)?;

@@ -10,7 +10,7 @@
 //!
 //! # Lost data
 //! The walk salvages the valid items of a corrupt flush, or resumes at the next header. It reports
-//! missing blocks by index and checksum, and other possible losses as [`Doubt`]; the shard repairs
+//! missing blocks by index and checksum, and other possible losses as [`PossibleLoss`]; the shard repairs
 //! them. Damaged ranges are not overwritten until their file is reused, so later recoveries find
 //! the same loss, even if the range becomes readable again (see `generations`). Recovery fails only
 //! on damage that it cannot classify.
@@ -20,7 +20,7 @@
 //!
 //! # Why a stale flush is never accepted
 //! A crash can leave valid but unacknowledged flushes after a torn one. The next generation
-//! (`life`) overwrites the torn flush and must not link up with them.
+//! (`generation`) overwrites the torn flush and must not link up with them.
 //!
 //! Flush F follows P if it is at the next position, F.sequence = P.sequence + 1, F.previous_sum =
 //! P.sum, and F either continues P's generation or opens a higher one. Suppose that a recovery
@@ -38,7 +38,7 @@
 //!
 //! # When recovered data is durable
 //! Recovery may read bytes that are only in the drive's cache. All journal files are synced before
-//! the new generation's first write (`Store::opens_life`), and recovered data counts as durable
+//! the new generation's first write (`Store::opens_generation`), and recovered data counts as durable
 //! only once that write completes (`Journal::is_open`).
 
 mod disk;
@@ -62,7 +62,7 @@ pub use self::replay::GroupRecovered;
 use self::scan::{Scan, needed_file};
 use crate::id::{GroupId, Lsn};
 use crate::limits::SECTOR_SIZE;
-use crate::log::Doubt;
+use crate::log::PossibleLoss;
 use crate::log::journal::flush::FlushHeader;
 use crate::log::journal::ring::Ring;
 use crate::log::meta::persist::PersistRecord;
@@ -96,7 +96,7 @@ pub struct Recovered {
     /// Every group found in the journal.
     pub groups: BTreeMap<GroupId, GroupRecovered>,
     /// Possible-loss flags for the groups not found in the journal.
-    pub doubt: Doubt,
+    pub possible_loss: PossibleLoss,
     /// Irregularities to report.
     pub findings: Vec<Finding>,
     /// Start of the latest generation. An earlier recovery has examined everything before it.
@@ -108,7 +108,8 @@ impl Recovered {
     #[must_use]
     pub fn is_healed(&self) -> bool {
         let mut groups = self.groups.values();
-        !self.doubt.is_any() && groups.all(|group| !group.doubt.is_any() && group.pieces.is_none())
+        !self.possible_loss.is_any()
+            && groups.all(|group| !group.possible_loss.is_any() && group.pieces.is_none())
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::lost_ranges::LostRange;
 use crate::id::{GroupId, Index, Lsn};
-use crate::log::Doubt;
+use crate::log::PossibleLoss;
 use crate::log::block::item::VoterState;
 use crate::log::journal::Tombstone;
 use crate::log::journal::checkpoint::Checkpoint;
@@ -56,7 +56,7 @@ pub struct JournalRecovered {
     pub(in crate::log) last_sum: u32,
     pub(in crate::log) sequence: u64,
     /// The highest generation in any flush, accepted or not.
-    pub(in crate::log) life: u64,
+    pub(in crate::log) generation: u64,
     /// Highest `durable_through` of an accepted flush.
     pub(in crate::log) promised: Lsn,
     /// The first needed file, according to the last accepted flush.
@@ -81,7 +81,7 @@ impl JournalRecovered {
             head: Lsn(0),
             last_sum: 0,
             sequence: 0,
-            life: 0,
+            generation: 0,
             promised: Lsn(0),
             oldest_file: 0,
             complete: false,
@@ -93,8 +93,8 @@ impl JournalRecovered {
 
     /// Sets a group's possible-loss flags. The next generation stores them first, because the
     /// evidence of the loss may be overwritten later.
-    pub fn doubt(&mut self, group: GroupId, doubt: Doubt) {
-        self.groups.entry(group).or_default().voter.doubt = doubt;
+    pub fn possible_loss(&mut self, group: GroupId, possible_loss: PossibleLoss) {
+        self.groups.entry(group).or_default().voter.possible_loss = possible_loss;
         self.complete = false;
     }
 
@@ -105,7 +105,6 @@ impl JournalRecovered {
 
     /// The number of the first segment that the group's replica writes. Earlier segments belong to a
     /// deleted replica.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_segment(&self, group: GroupId) -> u32 {
         let tombstone = self.groups.get(&group).and_then(|state| state.tombstone);
@@ -127,13 +126,13 @@ impl JournalRecovered {
 
     /// The previous generation.
     #[must_use]
-    pub fn life(&self) -> u64 {
-        self.life
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// Ensures that the next generation is higher than `life`.
-    pub fn raise_life(&mut self, life: u64) {
-        self.life = self.life.max(life);
+    /// Ensures that the next generation is higher than `generation`.
+    pub fn raise_generation(&mut self, generation: u64) {
+        self.generation = self.generation.max(generation);
     }
 
     /// Position of the next generation's first flush; `None` if no sector is free.

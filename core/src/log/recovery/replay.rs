@@ -9,7 +9,7 @@
 //!
 //! # Losses
 //! Inconsistent items are an error unless a gap in the journal explains them. A gap flags every
-//! group with [`Doubt`], unless a later item rules the loss out:
+//! group with [`PossibleLoss`], unless a later item rules the loss out:
 //! - a block proves where its log ended, through its predecessor's checksum;
 //! - a hard state proves the term and vote;
 //! - a `lost_ranges` item shows that an earlier recovery handled the same loss.
@@ -32,7 +32,7 @@ use crate::log::journal::summary::Summary;
 use crate::log::state::producers::Producers;
 use crate::log::state::tail::Tail;
 use crate::log::state::trims::Trims;
-use crate::log::{Doubt, HardState, Place};
+use crate::log::{HardState, Place, PossibleLoss};
 
 /// A group as recovery found it.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct GroupRecovered {
     /// Its latest term and vote.
     pub hard: HardState,
     /// State that it may have lost.
-    pub doubt: Doubt,
+    pub possible_loss: PossibleLoss,
     /// Its latest checkpoint.
     pub checkpoint: Option<Checkpoint>,
     /// Its blocks above the checkpoint, up to the first hole.
@@ -65,7 +65,7 @@ pub(crate) struct Replayed {
     /// The same groups' state for the journal writer.
     pub(crate) states: BTreeMap<GroupId, GroupState>,
     /// Flags for the groups not found in the journal.
-    pub(crate) doubt: Doubt,
+    pub(crate) possible_loss: PossibleLoss,
 }
 
 /// A lost range, and whether it may have held unknown blocks or votes.
@@ -124,7 +124,7 @@ impl Replay {
         let loss_count = self.losses.len();
         let first = *self.first.get_or_insert(flush.lsn);
         let (id, index, fits) = match item {
-            Item::LostRanges(_) if flush.life == self.lost_opening => return Ok(()),
+            Item::LostRanges(_) if flush.generation == self.lost_opening => return Ok(()),
             Item::LostRanges(lost_ranges) => {
                 for loss in &mut self.losses {
                     loss.is_handled |= loss.lost_range.is_listed_in(lost_ranges);
@@ -167,15 +167,15 @@ impl Replay {
                 let is_next = voter.hard.term >= group.voter.hard.term;
                 if is_next {
                     group.voter = *voter;
-                    group.holes_truncated &= voter.doubt.holes;
+                    group.holes_truncated &= voter.possible_loss.holes;
                     group.proven.votes = loss_count;
                 } else {
                     // This generation could not read data that is readable now, and may have acted
                     // without it. Keep its loss flags.
-                    group.voter.doubt = group.voter.doubt.or(voter.doubt);
+                    group.voter.possible_loss = group.voter.possible_loss.or(voter.possible_loss);
                     group.voter.ends_in_hole |= voter.ends_in_hole;
                 }
-                (*id, Index(0), is_next || group.voter.doubt.vote)
+                (*id, Index(0), is_next || group.voter.possible_loss.vote)
             }
             Item::Checkpoint(checkpoint) => {
                 let group = self.groups.entry(checkpoint.group).or_default();
@@ -187,7 +187,7 @@ impl Replay {
                 (checkpoint.group, checkpoint.index, fits)
             }
         };
-        let explains = |group: &GroupReplay| group.voter.doubt.lacks_blocks();
+        let explains = |group: &GroupReplay| group.voter.possible_loss.lacks_blocks();
         if fits || self.has_gap || self.groups.get(&id).is_some_and(explains) {
             Ok(())
         } else {
@@ -291,8 +291,8 @@ impl Replay {
     }
 
     /// Records that part of a generation's opening state is lost.
-    pub(crate) fn lose_opening(&mut self, life: u64) {
-        self.lost_opening = life;
+    pub(crate) fn lose_opening(&mut self, generation: u64) {
+        self.lost_opening = generation;
         for loss in &mut self.losses {
             loss.is_unprovable = true;
         }
@@ -327,7 +327,7 @@ impl Replay {
         let mut states = BTreeMap::new();
         for (id, group) in self.groups {
             // The gap that explains a hole may already be overwritten.
-            let is_explained = self.has_gap || group.voter.doubt.lacks_blocks();
+            let is_explained = self.has_gap || group.voter.possible_loss.lacks_blocks();
             let tombstone = group.tombstone;
             let group = group.finish(&self.losses);
             let group = group.map_err(|index| (id, index))?;
@@ -344,17 +344,17 @@ impl Replay {
         Ok(Replayed {
             groups: recovered,
             states,
-            doubt: loss_flags(&self.losses, Proven::default()),
+            possible_loss: loss_flags(&self.losses, Proven::default()),
         })
     }
 }
 
 /// The flags for the new losses that `proven` does not rule out.
-fn loss_flags(losses: &[Loss], proven: Proven) -> Doubt {
+fn loss_flags(losses: &[Loss], proven: Proven) -> PossibleLoss {
     let new = || losses.iter().enumerate().filter(|(_, loss)| !loss.is_handled);
     let is_open = |at: usize, loss: &Loss| at >= proven.blocks || loss.is_unprovable;
     let has_votes = |(at, loss): (usize, &Loss)| loss.votes && at >= proven.votes;
-    Doubt {
+    PossibleLoss {
         log: new().any(|(at, loss)| loss.blocks && is_open(at, loss)),
         vote: new().any(has_votes) && !bugs::is_on(Bug::LostVoteIgnored),
         holes: false,
@@ -368,7 +368,7 @@ impl GroupReplay {
 
     /// Notes whether a new block at `index` truncates a recorded hole.
     fn note_written(&mut self, index: Index) {
-        if self.voter.doubt.holes {
+        if self.voter.possible_loss.holes {
             let holes = self.pieces.holes();
             let is_below = |hole: &Hole| index <= hole.last;
             self.holes_truncated |= holes.first().is_some_and(is_below);
@@ -378,25 +378,25 @@ impl GroupReplay {
     fn finish(mut self, losses: &[Loss]) -> Result<GroupRecovered, Index> {
         self.pieces.resolve_unverified();
         let Prefix { tail, commit, producers, trims } = self.pieces.prefix()?;
-        let VoterState { mut hard, doubt: stored, ends_in_hole } = self.voter;
+        let VoterState { mut hard, possible_loss: stored, ends_in_hole } = self.voter;
         let is_whole = self.pieces.holes().is_empty();
         let new = loss_flags(losses, self.proven);
         // Holes vanished with no record of a repair. A leader may have truncated them and all later
         // blocks without yet replacing those. Copies prove nothing, since relocation looks like
         // repair.
         let is_cut = stored.holes && is_whole || ends_in_hole && !self.pieces.ends_in_hole();
-        let doubt = Doubt {
+        let possible_loss = PossibleLoss {
             log: stored.log || new.log || is_cut || self.is_mixed || self.holes_truncated,
             vote: stored.vote || new.vote,
             holes: !is_whole,
         };
-        if hard.term < tail.last_term() && doubt.vote {
+        if hard.term < tail.last_term() && possible_loss.vote {
             // A term is journaled before its blocks, so that hard state was lost.
             hard = HardState { term: tail.last_term(), vote: None };
         }
         Ok(GroupRecovered {
             hard,
-            doubt,
+            possible_loss,
             checkpoint: self.checkpoint,
             tail,
             commit,
@@ -414,7 +414,7 @@ impl GroupRecovered {
         GroupState {
             voter: VoterState {
                 hard: self.hard,
-                doubt: self.doubt,
+                possible_loss: self.possible_loss,
                 // The evidence for a trailing hole may be overwritten before it is filled.
                 ends_in_hole,
             },

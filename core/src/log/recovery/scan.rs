@@ -13,7 +13,7 @@ pub(crate) struct Scan {
     ring: Ring,
     headers: BTreeMap<Lsn, FlushHeader>,
     /// The highest generation in any header, including stale ones.
-    life: u64,
+    generation: u64,
 }
 
 /// What the headers at or after an LSN prove.
@@ -27,16 +27,16 @@ pub(crate) struct Evidence {
 
 impl Scan {
     pub(crate) fn new(ring: Ring) -> Self {
-        Self { ring, headers: BTreeMap::new(), life: 0 }
+        Self { ring, headers: BTreeMap::new(), generation: 0 }
     }
 
     pub(crate) fn push(&mut self, header: FlushHeader) {
-        self.life = self.life.max(header.life);
+        self.generation = self.generation.max(header.generation);
         self.headers.insert(header.lsn, header);
     }
 
-    pub(crate) fn life(&self) -> u64 {
-        self.life
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// All headers, in order.
@@ -57,7 +57,9 @@ impl Scan {
     /// Whether the same or a later generation recorded this flush as durable.
     pub(crate) fn was_durable(&self, flush: &FlushHeader) -> bool {
         let mut later = self.headers_from(flush.end());
-        later.any(|header| header.life >= flush.life && header.durable_through > flush.lsn)
+        later.any(|header| {
+            header.generation >= flush.generation && header.durable_through > flush.lsn
+        })
     }
 
     pub(crate) fn evidence(&self, at: Lsn) -> Evidence {
@@ -76,7 +78,9 @@ impl Scan {
     /// sequence) always increases along the journal.
     pub(crate) fn next(&self, at: Lsn, last: Option<&FlushHeader>) -> Option<&FlushHeader> {
         let is_later = |header: &&FlushHeader| {
-            last.is_none_or(|last| (header.life, header.sequence) > (last.life, last.sequence))
+            last.is_none_or(|last| {
+                (header.generation, header.sequence) > (last.generation, last.sequence)
+            })
         };
         self.headers.range(at..).map(|(_, header)| header).find(is_later)
     }

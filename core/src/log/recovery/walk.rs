@@ -286,8 +286,8 @@ impl<'r> Walk<'r> {
     /// Applies a flush's summary of its possibly lost predecessor. The flush must be known durable,
     /// because a stale one describes data that was since overwritten.
     fn apply_summary(&mut self, header: &FlushHeader, summary: &Summary) {
-        let PersistRecord { durable_through, life, .. } = *self.recorded;
-        let is_recorded = durable_through > header.lsn && life <= header.life;
+        let PersistRecord { durable_through, generation, .. } = *self.recorded;
+        let is_recorded = durable_through > header.lsn && generation <= header.generation;
         let was_durable = || is_recorded || self.scan.was_durable(header);
         if self.replay.has_gap() && self.trusts_summary(summary, was_durable) {
             self.replay.apply_summary(summary);
@@ -297,8 +297,8 @@ impl<'r> Walk<'r> {
     /// Applies the marker's summary if it describes exactly this damaged range, unless a newer
     /// generation started before the range.
     fn apply_marker_summary(&mut self, from: Lsn, to: Lsn) {
-        let PersistRecord { durable_through, life, last } = self.recorded;
-        let is_current = || self.last.is_none_or(|before| before.life <= *life);
+        let PersistRecord { durable_through, generation, last } = self.recorded;
+        let is_current = || self.last.is_none_or(|before| before.generation <= *generation);
         let is_last = last.lsn == from && *durable_through == to;
         let is_known = is_last && self.trusts_summary(last, is_current);
         self.summary = if is_known { last.clone() } else { Summary::default() };
@@ -352,7 +352,8 @@ impl<'r> Walk<'r> {
         }
         let bytes = disk.bytes(slot, position, left.min(ring.run_size))?;
         // A later generation's header shows that a recovery has dropped the older flush here.
-        let is_current = |copy: &FlushHeader| header.is_none_or(|it| it.life <= copy.life);
+        let is_current =
+            |copy: &FlushHeader| header.is_none_or(|it| it.generation <= copy.generation);
         self.patched = patch_flush(&bytes, |copy| next(copy) && is_current(copy), &self.summary);
         if let Some(patched) = self.patched.take() {
             (observed.header, observed.chained) = (true, true);
@@ -372,8 +373,9 @@ impl<'r> Walk<'r> {
     fn follows(&self, header: &FlushHeader) -> bool {
         if let Some(resume) = self.resume {
             // After a gap there is no predecessor to compare with.
-            let is_later =
-                |last: FlushHeader| (header.life, header.sequence) > (last.life, last.sequence);
+            let is_later = |last: FlushHeader| {
+                (header.generation, header.sequence) > (last.generation, last.sequence)
+            };
             let ring = self.identity.ring;
             let next_file = ring.start_of(ring.file_of(resume) + 1);
             let is_here =
@@ -386,8 +388,8 @@ impl<'r> Walk<'r> {
             let first = header.sequence == 1 && header.previous_sum == 0 && header.opens;
             return header.lsn != Lsn(0) || first;
         };
-        let same_generation = header.life == last.life && !header.opens;
-        let opens_next = header.life > last.life && header.opens;
+        let same_generation = header.generation == last.generation && !header.opens;
+        let opens_next = header.generation > last.generation && header.opens;
         bugs::is_on(Bug::JournalGapIgnored)
             || header.sequence == last.sequence + 1
                 && header.previous_sum == last.sum
@@ -396,11 +398,11 @@ impl<'r> Walk<'r> {
 
     /// Detects damage to a generation's opening state, which may have held loss flags.
     fn note_opening(&mut self, header: &FlushHeader, is_whole: bool) {
-        let begins = self.last.is_some_and(|last| last.life < header.life);
+        let begins = self.last.is_some_and(|last| last.generation < header.generation);
         let is_gap = self.resume.is_some() || begins && !header.opens;
         self.is_opening |= begins;
         if self.is_opening && !(header.opens && is_whole) && (is_gap || !is_whole) {
-            self.replay.lose_opening(header.life);
+            self.replay.lose_opening(header.generation);
         }
         self.is_opening &= !(header.complete && is_whole);
     }
@@ -479,13 +481,13 @@ impl<'r> Walk<'r> {
         if let Some(last) = self.last {
             journal.last_sum = last.sum;
             journal.sequence = last.sequence;
-            journal.life = last.life;
+            journal.generation = last.generation;
             journal.oldest_file = oldest_file;
             // After a gap, rewrite all group state: it may be lost, and the loss flags must be
             // stored.
             journal.complete = last.complete && !has_gap;
         }
-        journal.life = journal.life.max(self.scan.life());
+        journal.generation = journal.generation.max(self.scan.generation());
         journal.promised = self.durable;
         journal.groups = replayed.states;
         journal.lost_ranges = lost_ranges;
@@ -496,7 +498,7 @@ impl<'r> Walk<'r> {
         Ok(Recovered {
             journal,
             groups: replayed.groups,
-            doubt: replayed.doubt,
+            possible_loss: replayed.possible_loss,
             findings,
             opened: self.opened,
         })

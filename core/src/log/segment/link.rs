@@ -98,7 +98,6 @@ impl ExtentMap {
     }
 
     /// Where the first block is in the segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position
@@ -111,7 +110,6 @@ impl ExtentMap {
     }
 
     /// The ranges of the journal file that hold the blocks, ascending.
-    #[doc(hidden)]
     pub fn sources(&self) -> impl ExactSizeIterator<Item = Range<u64>> + DoubleEndedIterator {
         self.extents.iter().map(Extent::sources)
     }
@@ -180,7 +178,6 @@ impl ExtentMap {
     /// The ranges of the journal file that hold the start of a range of the segment, as far as one read should
     /// take them. Its buffer is kept, so it spans only gaps that are small beside the blocks. Empty if the
     /// range does not start in the journal file.
-    #[doc(hidden)]
     #[must_use]
     pub fn adjacent_sources(&self, range: Range<u64>) -> Vec<Range<u64>> {
         let Some(from) = range.start.checked_sub(self.position) else {

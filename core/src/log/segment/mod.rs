@@ -25,9 +25,7 @@
 
 pub mod footer;
 pub mod lead_in;
-#[doc(hidden)]
 pub mod link;
-#[doc(hidden)]
 pub mod span;
 
 use std::fmt;

@@ -9,7 +9,7 @@ use crate::limits::VOTER_COUNT_MAX;
 pub(crate) const MEMBER_COUNT_MAX: usize = 2 * VOTER_COUNT_MAX;
 
 /// Inline for three nodes, because every message reads the list.
-type Nodes = smallvec::SmallVec<[NodeId; 3]>;
+type Nodes = smallvec::SmallVec<NodeId, 3>;
 
 /// The members of a group. All lists are sorted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

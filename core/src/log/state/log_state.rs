@@ -1,8 +1,7 @@
 //! What a log's blocks determine besides its producers: members, fencing token, latest time,
 //! transactions and archived objects.
 //!
-//! The released checkpoint and snapshot types cannot gain fields, so this state is stored inside
-//! their `ProducerTable`. `docs/reference/disk-format.md` has the layouts.
+//! Checkpoints and snapshots store this state with their `ProducerTable`. `docs/reference/disk-format.md` has the layouts.
 
 use std::sync::Arc;
 

@@ -62,7 +62,6 @@ impl Marker {
 
 impl Append<'_> {
     /// The marker, if this append is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn marker(&self) -> Option<Marker> {
         if self.header.sequence != SEQUENCE_END {

@@ -1,5 +1,6 @@
 //! Per-log state derived from blocks: the in-memory tail, trims, producers and transactions.
 
+mod original;
 pub(super) mod producer_table;
 pub mod producers;
 pub mod tail;
@@ -10,5 +11,4 @@ pub(crate) mod configuration;
 mod extended;
 pub(crate) mod log_state;
 mod marker;
-#[doc(hidden)]
 pub mod transactions;

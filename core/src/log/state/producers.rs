@@ -365,8 +365,9 @@ mod tests {
             if request.sequence > next {
                 return refuse(ProducerRefusal::Gap { expected: next });
             }
-            let life = self.log.iter().filter(own).filter(|entry| entry.2.epoch == last.epoch);
-            let mut window: Vec<_> = life.collect();
+            let generation =
+                self.log.iter().filter(own).filter(|entry| entry.2.epoch == last.epoch);
+            let mut window: Vec<_> = generation.collect();
             window.drain(..window.len().saturating_sub(PRODUCER_WINDOW));
             if request.sequence < window[0].2.sequence {
                 return refuse(ProducerRefusal::TooOld);

@@ -60,14 +60,12 @@ impl Ticket {
     pub(crate) const LEAST: Self = Self { token: 0, counter: 1 };
 
     /// The counter from which a coordinator continues once `position` records of its own log are committed.
-    #[doc(hidden)]
     #[must_use]
     pub fn counter_at(position: u64) -> u64 {
         POSITION_FLAG | position << POSITION_SHIFT
     }
 
     /// The end of the coordinator's log when it sent the step. This orders the markers of all logs.
-    #[doc(hidden)]
     #[must_use]
     pub fn position(self) -> Option<u64> {
         Some(self.counter.checked_sub(POSITION_FLAG)? >> POSITION_SHIFT)

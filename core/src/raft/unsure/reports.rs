@@ -3,14 +3,13 @@
 use super::Report;
 use crate::bugs::{self, Bug};
 use crate::id::{Nanos, NodeId};
-use crate::log::{Doubt, HardState};
+use crate::log::{HardState, PossibleLoss};
 use crate::raft::timer::Timer;
 use crate::raft::{After, ConfigurationReport, Message, Outbox, Output, Raft};
 
 impl Raft {
     /// The configurations to send with a [`Message::StateReport`]. Read them when the output is
     /// taken, even if the message is then held.
-    #[doc(hidden)]
     #[must_use]
     pub fn configuration_report(&self) -> ConfigurationReport {
         ConfigurationReport {
@@ -19,9 +18,7 @@ impl Raft {
         }
     }
 
-    /// Like [`Raft::step`], for a report with its sender's configurations. Once changes are
-    /// enabled, a reply without them is ignored.
-    #[doc(hidden)]
+    /// Like [`Raft::step`], for a report with its sender's configurations. A reply without them is ignored.
     pub fn step_report(
         &mut self,
         now: Nanos,
@@ -30,14 +27,10 @@ impl Raft {
         configurations: ConfigurationReport,
         out: &mut Outbox,
     ) {
-        if self.is_fixed {
-            return self.step(now, from, Message::StateReport(report), out);
-        }
         self.pass(now);
         self.receive_report(from, report, Some(configurations), out);
     }
 
-    /// Handles a report when members can change.
     pub(in crate::raft) fn receive_report(
         &mut self,
         from: NodeId,
@@ -61,17 +54,14 @@ impl Raft {
     }
 
     /// A rejoining replica may lack blocks that its node acknowledged as an earlier member.
-    pub(super) fn reported_doubt(&self) -> Doubt {
-        let mut doubt = self.doubt();
-        doubt.log |= self.is_rejoining();
-        doubt
+    pub(super) fn reported_possible_loss(&self) -> PossibleLoss {
+        let mut possible_loss = self.possible_loss();
+        possible_loss.log |= self.is_rejoining();
+        possible_loss
     }
 
     /// Adds the local configurations to the scope. Returns whether the rounds restarted.
     pub(super) fn update_own_scope(&mut self) -> bool {
-        if self.is_fixed {
-            return false;
-        }
         let (me, own) = (self.config.me, self.configuration_report());
         self.recovery.as_mut().is_some_and(|recovery| recovery.update_scope(me, own))
     }
@@ -132,7 +122,7 @@ impl Raft {
             last_index: self.tail.last_index(),
             last_term: self.tail.last_term(),
             commit: self.commit,
-            doubt: self.reported_doubt(),
+            possible_loss: self.reported_possible_loss(),
             is_leader: self.is_leader(),
             is_reply,
         };
@@ -149,7 +139,7 @@ impl Raft {
         out: &mut Outbox,
     ) {
         if !report.is_reply {
-            if report.doubt.lacks_blocks() {
+            if report.possible_loss.lacks_blocks() {
                 self.forget_match(from, &report);
             }
             self.send_report(from, report.number, true, out);
@@ -168,7 +158,7 @@ impl Raft {
             if is_second {
                 recovery.reports.insert(from, report);
             } else {
-                recovery.answered.insert(from, report.doubt.is_any());
+                recovery.answered.insert(from, report.possible_loss.is_any());
             }
         }
         // A late reply to the first round must not replace the configurations of the second.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::Encoder;
 use crate::frame::Lane;
+use crate::frame::extension::batch::BatchWriter;
 use crate::frame::message::Body;
-use crate::frame::v2::batch::BatchWriter;
 use crate::id::{ConnectionId, NodeId};
 use crate::shard::{Effect, Effects, Outgoing};
 
@@ -107,10 +107,10 @@ mod tests {
 
     use super::*;
     use crate::frame::assembler::{Assembler, TagPolicy};
+    use crate::frame::extension::Received;
     use crate::frame::header::ClusterTag;
     use crate::frame::message::Message;
     use crate::frame::peer::AppendEntries;
-    use crate::frame::v2::Received;
     use crate::id::ClusterId;
     use crate::log::test_rng::Rng;
 
@@ -119,7 +119,7 @@ mod tests {
         let mut assembler = Assembler::new(TagPolicy::Exact(ClusterTag::of(ClusterId(1))));
         assembler.push(stream);
         let mut messages = Vec::new();
-        while let Some(Received::V1(frame)) = assembler.next_any().unwrap() {
+        while let Some(Received::Frame(frame)) = assembler.next().unwrap() {
             let Ok(Message::AppendEntries(body)) = frame.message() else { panic!("another kind") };
             messages.push((body.term.to_native(), frame.payload().contiguous().into_owned()));
         }
@@ -156,7 +156,7 @@ mod tests {
             let mut counted = 0;
             for effect in effects.list {
                 let Effect::Send { to, frame, .. } = effect else { panic!("another effect") };
-                counted += crate::frame::v2::batch::message_count(&frame.head);
+                counted += crate::frame::extension::batch::message_count(&frame.head);
                 let stream = streams.entry(to).or_default();
                 stream.extend(frame.head);
                 stream.extend(frame.payload.concat());

@@ -9,13 +9,12 @@ use super::pace::Pace;
 use super::stages::Stages;
 use crate::clocks::{self, Clocks, TimeBounds};
 use crate::frame::Lane;
+use crate::frame::extension::batch::BatchWriter;
 use crate::frame::message::Body;
-use crate::frame::v2::batch::BatchWriter;
 use crate::id::{ConnectionId, Nanos, NodeId, UnixSeconds};
-use crate::shard::{Config, Effect, Effects, Outgoing, Request, Shape};
+use crate::shard::{Config, Effect, Effects, Outgoing, Shape};
 use crate::topology::Topology;
 use bytes::Bytes;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -36,7 +35,7 @@ pub(crate) struct Context {
     pub(crate) is_clock_checked: bool,
     /// The peers' wall clocks.
     pub(crate) clocks: Clocks,
-    /// The latest `Event::Time`, and when it came. The node also hears the peers that share no log with this shard.
+    /// The latest `Input::Time`, and when it came. The node also hears the peers that share no log with this shard.
     node_time: Option<(TimeBounds, Nanos)>,
     /// The milliseconds by which this node's clock is ahead of its peers'; negative if it is behind.
     pub(crate) clock_offset: i64,
@@ -44,13 +43,9 @@ pub(crate) struct Context {
     pub(crate) deadline: Nanos,
     /// The caller's list, for the duration of one input.
     pub(crate) effects: Effects,
-    /// What the host has not taken yet.
-    pub(crate) requests: VecDeque<Request>,
     pub(crate) encoder: Encoder,
     /// See [`Setup::writes_batches`](crate::shard::Setup::writes_batches).
     pub(crate) writes_batches: bool,
-    /// The peers that read batch frames.
-    batch_readers: Vec<NodeId>,
     batches: Batches,
     pub(crate) pace: Pace,
     pub(crate) backpressure: Backpressure,
@@ -66,7 +61,6 @@ impl Context {
         Self {
             encoder: Encoder::new(config.cluster),
             writes_batches: false,
-            batch_readers: Vec::new(),
             batches: Batches::default(),
             stages: Stages::new(now, config.me),
             config,
@@ -82,7 +76,6 @@ impl Context {
             deadline: now,
             read_lease: Nanos(0),
             effects: Effects::default(),
-            requests: VecDeque::new(),
             pace: Pace::new(now),
             backpressure: Backpressure::default(),
             counters: Counters::default(),
@@ -133,13 +126,6 @@ impl Context {
         self.now.since(self.deadline)
     }
 
-    pub(crate) fn set_reads_batches(&mut self, peer: NodeId, reads_batches: bool) {
-        self.batch_readers.retain(|it| *it != peer);
-        if reads_batches && self.writes_batches {
-            self.batch_readers.push(peer);
-        }
-    }
-
     /// Adds an effect for a connection, behind the messages that wait in that connection's batch.
     pub(crate) fn push_in_order(&mut self, effect: Effect) {
         if !self.batches.is_empty()
@@ -162,8 +148,7 @@ impl Context {
         self.push_in_order(Effect::Send { to, lane, frame });
     }
 
-    /// Sends an AppendEntries or its acknowledgement, in a batch if possible. The bulk lane keeps frames for a link that is
-    /// down, and its next connection may lead to an older release.
+    /// Sends an AppendEntries or its acknowledgement, in a batch if possible. The bulk lane's chunks gain nothing from one.
     #[inline]
     pub(crate) fn send_batched<B: Body>(
         &mut self,
@@ -172,7 +157,7 @@ impl Context {
         body: &B,
         payload: &[Bytes],
     ) {
-        if lane != Lane::Bulk && self.batch_readers.contains(&to) && BatchWriter::takes(payload) {
+        if lane != Lane::Bulk && self.writes_batches && BatchWriter::takes(payload) {
             let to = Recipient::Peer(to, lane);
             self.batches.push(to, body, payload, &mut self.encoder, &mut self.effects);
         } else {
@@ -199,10 +184,6 @@ impl Context {
 
     pub(crate) fn reply_frame(&mut self, connection: ConnectionId, frame: Outgoing) {
         self.push_in_order(Effect::Reply { connection, frame, or_busy: None });
-    }
-
-    pub(crate) fn ask(&mut self, request: Request) {
-        self.requests.push_back(request);
     }
 
     /// Writes a line to the node's log.

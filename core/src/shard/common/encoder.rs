@@ -3,10 +3,10 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::InlineVec;
+use crate::frame::extension;
+use crate::frame::extension::batch::BatchWriter;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
-use crate::frame::v2;
-use crate::frame::v2::batch::BatchWriter;
 use crate::frame::writer::{FrameWriter, PayloadClaim};
 use crate::id::ClusterId;
 use crate::limits::FRAME_ALIGN;
@@ -32,7 +32,7 @@ impl Encoder {
         self.frame_with_blocks(body, InlineVec::new())
     }
 
-    pub(crate) fn frame_v2(&self, message: &v2::Message) -> Outgoing {
+    pub(crate) fn extension_frame(&self, message: &extension::Message) -> Outgoing {
         Outgoing { head: message.frame(self.tag), payload: InlineVec::new() }
     }
 

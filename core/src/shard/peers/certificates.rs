@@ -3,7 +3,7 @@
 
 use super::{Peers, PeersState};
 use crate::frame::Lane;
-use crate::frame::v2::{self, CertificateExpired};
+use crate::frame::extension::{self, CertificateExpired};
 use crate::id::{Nanos, NodeId};
 
 /// A report counts for this long, unless it is repeated.
@@ -34,9 +34,9 @@ impl Peers<'_> {
 
     /// Tells the peers that new clients cannot connect to this node, so that they hand it no log.
     pub(crate) fn decline_leadership(&mut self) {
-        let message = v2::Message::CertificateExpired(CertificateExpired::default());
-        let frame = self.cx.encoder.frame_v2(&message);
-        for peer in self.peers.nodes.iter().filter(|it| self.peers.speaks_v5(**it)) {
+        let message = extension::Message::CertificateExpired(CertificateExpired::default());
+        let frame = self.cx.encoder.extension_frame(&message);
+        for peer in &self.peers.nodes {
             self.cx.send(*peer, Lane::Control, frame.clone());
         }
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{Party, Peers, PeersState};
 use crate::clocks::{Reading, SKEW_MAX_MS};
 use crate::frame::Lane;
-use crate::frame::v2::{self, AGED_COUNT_MAX, Aged, ClockReport};
+use crate::frame::extension::{self, AGED_COUNT_MAX, Aged, ClockReport};
 use crate::id::{ConnectionId, Nanos, NodeId};
 
-/// The control connection from a peer that reads the reports.
+/// The control connection from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockLink {
     connection: ConnectionId,
@@ -16,31 +16,21 @@ pub(super) struct ClockLink {
 }
 
 impl PeersState {
-    /// Once its connection has closed, a peer may come back with an older release.
-    pub(crate) fn speaks_v5(&self, peer: NodeId) -> bool {
+    /// Whether the control connections in both directions are open.
+    fn has_clock_link(&self, peer: NodeId) -> bool {
         let party = self.clock_links.get(&peer).and_then(|it| self.party(it.connection));
         matches!(party, Some(Party::Peer(..))) && self.liveness.is_connected(peer)
     }
 }
 
 impl Peers<'_> {
-    /// A peer's connection is accepted, with this wire version.
-    pub(super) fn open_clock_link(
-        &mut self,
-        peer: NodeId,
-        connection: ConnectionId,
-        lane: Lane,
-        version: u8,
-    ) {
-        let reading = if version < v2::VERSION_5 {
-            Reading::Unsupported
-        } else if lane == Lane::Control {
-            self.peers.clock_links.insert(peer, ClockLink { connection, echo: 0 });
-            Reading::Awaited
-        } else {
+    /// A peer's connection is accepted.
+    pub(super) fn open_clock_link(&mut self, peer: NodeId, connection: ConnectionId, lane: Lane) {
+        if lane != Lane::Control {
             return;
-        };
-        self.cx.clocks.0.insert(peer, (self.cx.now, reading));
+        }
+        self.peers.clock_links.insert(peer, ClockLink { connection, echo: 0 });
+        self.cx.clocks.0.insert(peer, (self.cx.now, Reading::Awaited));
         self.peers.has_clock_news = true;
         self.report_clock(peer, Vec::new());
     }
@@ -59,12 +49,12 @@ impl Peers<'_> {
     pub(crate) fn report_clock(&mut self, peer: NodeId, mut aged: Vec<Aged>) {
         let time = self.cx.time().unwrap_or(0);
         if let Some(&ClockLink { echo, .. }) = self.peers.clock_links.get(&peer)
-            && self.peers.speaks_v5(peer)
+            && self.peers.has_clock_link(peer)
             && (time > 0 || !aged.is_empty())
         {
             aged.truncate(AGED_COUNT_MAX);
             let report = ClockReport { time, sent_at: self.cx.now.0, echo, aged };
-            let frame = self.cx.encoder.frame_v2(&v2::Message::ClockReport(report));
+            let frame = self.cx.encoder.extension_frame(&extension::Message::ClockReport(report));
             self.cx.send(peer, Lane::Control, frame);
         }
     }

@@ -13,9 +13,9 @@ use bytes::Bytes;
 
 use super::handshake::Rejection;
 use super::{Party, Peers, PeersState};
-use crate::frame::Lane;
 use crate::frame::code::RefusedReason;
-use crate::frame::v2::{self, ClusterState};
+use crate::frame::extension::{self, ClusterState};
+use crate::frame::{Lane, version};
 use crate::id::{ConnectionId, NodeId};
 use crate::log::pins::Change;
 use crate::topology::are_foreign;
@@ -82,12 +82,10 @@ impl PeersState {
 }
 
 impl Peers<'_> {
-    /// The frame for a handshake. It is empty below feature level 4, where the receiver may not know its kind.
+    /// The frame for a handshake.
     pub(crate) fn state_frame(&mut self) -> Bytes {
-        match self.peers.cluster_state() {
-            state if state == ClusterState::default() => Bytes::new(),
-            state => self.cx.encoder.frame_v2(&v2::Message::ClusterState(state)).head,
-        }
+        let state = extension::Message::ClusterState(self.peers.cluster_state());
+        self.cx.encoder.extension_frame(&state).head
     }
 
     /// The same for a new link.
@@ -115,14 +113,14 @@ impl Peers<'_> {
         if new == old {
             return;
         }
-        let frame = self.cx.encoder.frame_v2(&v2::Message::ClusterState(new));
+        let frame = self.cx.encoder.extension_frame(&extension::Message::ClusterState(new));
         for peer in &self.peers.nodes {
             for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
                 self.cx.send(*peer, lane, frame.clone());
             }
         }
         for client in &self.peers.metadata.subscribers {
-            if self.peers.client_version(*client) >= v2::VERSION_5 {
+            if self.peers.client_version(*client) >= version::IDENTITY {
                 self.cx.reply_frame(*client, frame.clone());
             }
         }

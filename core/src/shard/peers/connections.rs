@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::handshake::negotiate;
 use super::pins::Directory;
 use super::session::{Claim, Party};
 use super::{PeerEvent, Peers};
@@ -9,7 +10,7 @@ use crate::frame::code::RefusedReason;
 use crate::frame::greeting::{Hello, Refused};
 use crate::frame::message::{Body, DETAIL_SIZE_MAX, Message};
 use crate::frame::refusal::Refusal;
-use crate::frame::{Lane, v2};
+use crate::frame::{Lane, extension, version};
 use crate::id::{ClusterId, ConnectionId, Incarnation, Lsn, NodeId};
 use crate::shard::Effect;
 
@@ -18,33 +19,25 @@ const SHUTTING_DOWN: &str = "this node is shutting down";
 impl Peers<'_> {
     /// The handshake bytes for a new connection to a peer.
     pub(crate) fn greeting(&mut self, peer: NodeId, lane: Lane) -> Bytes {
-        let (life, starts) = self.peers.identities.starts();
-        let (heard_through, heard_life) = self.peers.reports.report_for(peer);
-        let (version_min, version_max) =
-            self.peers.handshake.versions(lane, self.cx.topology.level);
+        let (generation, starts) = self.peers.identities.starts();
+        let (heard_through, heard_generation) = self.peers.reports.report_for(peer);
         let hello = Hello {
-            life,
+            generation,
             starts,
             heard_through: heard_through.0,
-            heard_life,
+            heard_generation,
             cluster: self.cx.config.cluster.0.to_le_bytes(),
             node: self.cx.config.me.0,
             incarnation: self.cx.config.incarnation.0,
             shard: self.cx.config.shard.0,
             lane: lane.code(),
-            version_min,
-            version_max,
+            version_min: version::CURRENT,
+            version_max: version::CURRENT,
         };
         let hello = self.cx.encoder.frame(&hello).head;
-        let Some(expect) = self.peers.handshake.expect(
-            peer,
-            lane,
-            self.peers.identities.incarnation(peer),
-            self.cx,
-        ) else {
-            return hello;
-        };
-        let expect = self.cx.encoder.frame_v2(&v2::Message::Expect(expect));
+        let recorded = self.peers.identities.incarnation(peer);
+        let expect = self.peers.handshake.expect(peer, recorded, self.cx);
+        let expect = self.cx.encoder.extension_frame(&extension::Message::Expect(expect));
         [hello, self.state_frame_for((peer, lane)), expect.head].concat().into()
     }
 
@@ -60,26 +53,26 @@ impl Peers<'_> {
         let hello = Hello::owned(hello).expect("the body is validated");
         let version = match self.peers.handshake.take_held(connection) {
             Some(_) => Err((RefusedReason::HelloMisplaced, "duplicate Hello".to_owned())),
-            None => self.peers.handshake.negotiate(&hello, self.cx.topology.level),
+            None => negotiate(&hello),
         };
         match version {
-            Ok(v2::VERSION..) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
+            Ok(_) if hello.node != 0 => self.peers.handshake.hold(connection, hello),
             Ok(version) => self.open_session(connection, hello, None, version, is_gone),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
     }
 
-    /// Completes the handshake of a version 2 peer.
-    pub(crate) fn on_handshake_v2(&mut self, connection: ConnectionId, message: &v2::Message) {
+    /// Completes the handshake of a peer.
+    pub(crate) fn on_expect(&mut self, connection: ConnectionId, message: &extension::Message) {
         let held = self.peers.handshake.take_held(connection);
-        let (v2::Message::Expect(expect), Some(hello)) = (message, held) else {
+        let (extension::Message::Expect(expect), Some(hello)) = (message, held) else {
             let detail = "the handshake is incomplete or out of order";
             return self.refuse(connection, RefusedReason::HelloMisplaced, detail);
         };
         let identity = self.peers.cluster.pending.get(&connection).map_or(0, |it| it.identity);
         let verify = |()| self.peers.handshake.verify(self.cx, &self.peers.nodes, &hello, expect);
         match self.peers.cluster.check(identity).and_then(verify) {
-            Ok(()) => self.open_session(connection, hello, Some(expect), v2::VERSION, false),
+            Ok(()) => self.open_session(connection, hello, Some(expect), version::CURRENT, false),
             Err((reason, detail)) => self.refuse(connection, reason, &detail),
         }
     }
@@ -88,7 +81,7 @@ impl Peers<'_> {
         &mut self,
         connection: ConnectionId,
         hello: Hello,
-        expect: Option<&v2::Expect>,
+        expect: Option<&extension::Expect>,
         version: u8,
         is_gone: bool,
     ) {
@@ -107,7 +100,7 @@ impl Peers<'_> {
             Ok(Party::Peer(node, lane)) => {
                 let directory = Directory {
                     incarnation: Incarnation(hello.incarnation),
-                    life: hello.life,
+                    generation: hello.generation,
                     starts: hello.starts,
                 };
                 if let Err((reason, why)) =
@@ -117,11 +110,12 @@ impl Peers<'_> {
                     let reason = self.peers.cluster.reason_for(state.identity, reason);
                     return self.refuse(connection, reason, &detail);
                 }
-                self.peers.handshake.on_accepted(node, expect);
-                self.cx.set_reads_batches(node, self.peers.speaks_v2(node));
+                self.peers
+                    .handshake
+                    .on_accepted(node, expect.expect("a peer's hello is held until then"));
                 self.on_cluster_state(connection, state);
                 self.send_accept(connection);
-                let has_restarted = self.peers.reports.on_hello(node, directory.life);
+                let has_restarted = self.peers.reports.on_hello(node, directory.generation);
                 if has_restarted {
                     self.peers.events.push_back(PeerEvent::Restarted(node));
                 }
@@ -133,10 +127,9 @@ impl Peers<'_> {
                     }
                 }
                 let through = Lsn(hello.heard_through);
-                let heard = (through, hello.heard_life);
+                let heard = (through, hello.heard_generation);
                 self.on_durability_report(node, heard);
-                let (_, own) = self.peers.handshake.versions(lane, self.cx.topology.level);
-                self.open_clock_link(node, connection, lane, hello.version_max.min(own));
+                self.open_clock_link(node, connection, lane);
             }
             Ok(Party::Replaced(_) | Party::Refused) => {
                 unreachable!("a new session is a client or a peer")
@@ -145,15 +138,10 @@ impl Peers<'_> {
         }
     }
 
-    /// Wire version 1 has no `Accept`.
     fn send_accept(&mut self, connection: ConnectionId) {
-        if let Some(Party::Peer(node, _)) = self.peers.party(connection)
-            && self.peers.speaks_v2(node)
-        {
-            let accept = v2::Message::Accept(v2::Accept { node: self.cx.config.me.0 });
-            let frame = self.cx.encoder.frame_v2(&accept);
-            self.cx.reply_frame(connection, frame);
-        }
+        let accept = extension::Message::Accept(extension::Accept { node: self.cx.config.me.0 });
+        let frame = self.cx.encoder.extension_frame(&accept);
+        self.cx.reply_frame(connection, frame);
     }
 
     /// A peer has answered a dial with `wrong_incarnation`. If it knows an earlier directory of this
@@ -186,7 +174,8 @@ impl Peers<'_> {
             return self.refuse(connection, reason, &detail);
         }
         self.peers.metadata.versions.insert(connection, version);
-        self.send_metadata(connection, version);
+        self.peers.metadata.subscribers.insert(connection);
+        self.send_metadata(connection);
     }
 
     pub(crate) fn on_stream_refused(&mut self, connection: ConnectionId, refusal: &Refusal) {

@@ -24,7 +24,7 @@ const FIRST_CONTACT_TIMEOUT: Nanos = Nanos::from_millis(2_500);
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerRecord {
     /// The peer's current journal generation.
-    life: u64,
+    generation: u64,
     /// Its highest reported durable LSN, and the generation that reported it.
     through: Lsn,
     reported_in: u64,
@@ -67,18 +67,18 @@ impl DurabilityReports {
     }
 
     /// Returns whether the peer has restarted.
-    pub(super) fn on_hello(&mut self, peer: NodeId, life: u64) -> bool {
+    pub(super) fn on_hello(&mut self, peer: NodeId, generation: u64) -> bool {
         let record = self.record(peer);
-        let is_new = record.life != life;
-        (record.life, record.is_heard) = (life, true);
+        let is_new = record.generation != generation;
+        (record.generation, record.is_heard) = (generation, true);
         is_new
     }
 
     /// Records a peer's durable LSN. With `is_reset`, it replaces that of an earlier generation.
     pub(super) fn note(&mut self, peer: NodeId, through: Lsn, is_reset: bool) {
         let record = self.record(peer);
-        if through >= record.through || is_reset && record.reported_in < record.life {
-            (record.through, record.reported_in) = (through, record.life);
+        if through >= record.through || is_reset && record.reported_in < record.generation {
+            (record.through, record.reported_in) = (through, record.generation);
         }
     }
 
@@ -127,7 +127,7 @@ impl Peers<'_> {
     /// Remembers the durable LSN that a peer's message reports, if it has one.
     pub(crate) fn note_durable(&mut self, from: NodeId, message: &Message<'_>) {
         let (through, is_reset) = match message {
-            Message::Heartbeat(body) => (body.durable_through, body.doubts_past == 1),
+            Message::Heartbeat(body) => (body.durable_through, body.is_unsure == 1),
             Message::AppendEntriesAck(body) => (body.durable_through, false),
             Message::VoteReply(body) => (body.durable_through, false),
             _ => return,

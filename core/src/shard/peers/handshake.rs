@@ -5,24 +5,21 @@
 //! there. A caller therefore follows its `Hello` with an `Expect`, and the callee acts on neither
 //! until it has checked both. Connections carry messages one way, so each node checks every
 //! connection that it reads, and the caller need not wait for the `Accept`.
-//!
-//! A wire version 1 node refuses `Expect` as an unknown kind. The caller then omits it on its next
-//! connection only. A version 2 node never accepts such a connection from a version 2 caller.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::bugs::{self, Bug};
-use crate::frame::Lane;
 use crate::frame::code::RefusedReason;
+use crate::frame::extension::Expect;
 use crate::frame::greeting::Hello;
 use crate::frame::sum::Sum;
-use crate::frame::v2::{self, Expect};
+use crate::frame::version;
 use crate::id::{ConnectionId, Incarnation, Nanos, NodeId};
 use crate::placement::Placement;
 use crate::raft::Membership;
+use crate::shard::Config;
 use crate::shard::common::Context;
-use crate::shard::{Config, WIRE_VERSION};
-use crate::topology::{Level, are_rivals, era_of};
+use crate::topology::{are_rivals, era_of};
 
 /// A mismatch is reported for this long. A refused peer that still runs redials much sooner.
 const MISMATCH_TTL: Nanos = Nanos::from_millis(2_000);
@@ -30,26 +27,39 @@ const MISMATCH_TTL: Nanos = Nanos::from_millis(2_000);
 /// Why a connection is refused: a code and a sentence.
 pub(super) type Rejection = (RefusedReason, String);
 
+/// The newest wire version that both ends speak.
+pub(super) fn negotiate(hello: &Hello) -> Result<u8, Rejection> {
+    let oldest = if hello.node == 0 { version::OLDEST_CLIENT } else { version::CURRENT };
+    let chosen = version::CURRENT.min(hello.version_max);
+    if chosen >= oldest.max(hello.version_min) {
+        return Ok(chosen);
+    }
+    let detail = format!(
+        "this node speaks wire version {oldest} to {}, the caller {} to {}; upgrade the older one",
+        version::CURRENT,
+        hello.version_min,
+        hello.version_max
+    );
+    Err((RefusedReason::UnsupportedVersion, detail))
+}
+
 /// The handshake state of one shard.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    version_max: u8,
     founders: Vec<NodeId>,
     /// What a caller must expect of this node.
     own: Expect,
     /// Peers' hellos that wait for their `Expect`.
     pending: BTreeMap<ConnectionId, Hello>,
-    /// Peers whose latest connection used version 2, with the read lease that they grant.
-    upgraded: BTreeMap<NodeId, Nanos>,
-    /// Links whose next connection omits `Expect`.
-    downgraded: BTreeSet<(NodeId, Lane)>,
+    /// The read lease that each accepted peer grants.
+    read_leases: BTreeMap<NodeId, Nanos>,
     /// Peers with a different configuration: when they were last refused, and why.
     mismatches: BTreeMap<NodeId, (Nanos, String)>,
 }
 
 impl Handshake {
     /// `config` and `placement` are the founding data, which a node that joined later lacks.
-    pub(crate) fn new(config: &Config, placement: &Placement, version_max: u8) -> Self {
+    pub(crate) fn new(config: &Config, placement: &Placement) -> Self {
         let mut checksum = Sum::new();
 
         for log in &config.logs {
@@ -63,7 +73,6 @@ impl Handshake {
 
         let shard_count = if config.voters.is_empty() { 0 } else { placement.shard_count() };
         Self {
-            version_max,
             founders: config.voters.iter().map(|voter| voter.id).collect(),
             own: Expect {
                 revision: 0,
@@ -75,66 +84,25 @@ impl Handshake {
                 shard_count,
             },
             pending: BTreeMap::new(),
-            upgraded: BTreeMap::new(),
-            downgraded: BTreeSet::new(),
+            read_leases: BTreeMap::new(),
             mismatches: BTreeMap::new(),
         }
     }
 
-    /// The oldest and newest wire version for a lane. Version 1 peers have only one shard.
-    pub(super) fn versions(&self, lane: Lane, level: Level) -> (u8, u8) {
-        match lane {
-            Lane::Client => (WIRE_VERSION, self.version_max),
-            _ if level >= Level::V6 => (v2::VERSION_7, self.version_max),
-            _ if level >= Level::V5 => (v2::VERSION_6, self.version_max),
-            _ if level >= Level::V4 => (v2::VERSION_5, self.version_max),
-            _ if level >= Level::V3 => (v2::VERSION_4, self.version_max),
-            _ if level >= Level::V2 => (v2::VERSION_3, self.version_max),
-            _ if self.own.shard_count != 1 => (v2::VERSION, self.version_max),
-            _ => (WIRE_VERSION, self.version_max),
-        }
-    }
-
-    /// The newest wire version that both ends speak.
-    pub(super) fn negotiate(&self, hello: &Hello, level: Level) -> Result<u8, Rejection> {
-        let lane = if hello.node == 0 { Lane::Client } else { Lane::Control };
-        let (min, max) = self.versions(lane, level);
-        let version = max.min(hello.version_max);
-        if version >= min.max(hello.version_min) {
-            return Ok(version);
-        }
-        let detail = format!(
-            "this node speaks wire version {min} to {max}, the caller {} to {}; upgrade the older one",
-            hello.version_min, hello.version_max
-        );
-        Err((RefusedReason::UnsupportedVersion, detail))
-    }
-
-    /// The `Expect` for a new connection to `peer`, unless that connection uses version 1.
+    /// The `Expect` for a new connection to `peer`.
     pub(super) fn expect(
-        &mut self,
+        &self,
         peer: NodeId,
-        lane: Lane,
         recorded: Option<Incarnation>,
         cx: &Context,
-    ) -> Option<Expect> {
-        let is_downgraded = self.downgraded.remove(&(peer, lane));
-        (self.version_max >= v2::VERSION && !is_downgraded).then(|| Expect {
+    ) -> Expect {
+        Expect {
             node: peer.0,
             revision: cx.topology.revision,
             read_lease: cx.read_lease.0,
             incarnation: recorded.unwrap_or_default().0,
             ..self.own
-        })
-    }
-
-    /// Uses version 1 for the link's next connection. Returns false if this node cannot.
-    pub(super) fn downgrade(&mut self, peer: NodeId, lane: Lane, level: Level) -> bool {
-        let is_possible = matches!(self.versions(lane, level), (WIRE_VERSION, v2::VERSION..));
-        if is_possible {
-            self.downgraded.insert((peer, lane));
         }
-        is_possible
     }
 
     /// Keeps a peer's hello until its `Expect` arrives.
@@ -244,22 +212,12 @@ impl Handshake {
         }
     }
 
-    /// Records the wire version of a peer's accepted connection.
-    pub(super) fn on_accepted(&mut self, peer: NodeId, expect: Option<&Expect>) {
-        if let Some(expect) = expect {
-            self.upgraded.insert(peer, Nanos(expect.read_lease));
-        } else {
-            self.upgraded.remove(&peer);
-        }
-    }
-
-    /// Whether a peer reads version 2 messages.
-    pub(super) fn speaks_v2(&self, peer: NodeId) -> bool {
-        self.upgraded.contains_key(&peer)
+    pub(super) fn on_accepted(&mut self, peer: NodeId, expect: &Expect) {
+        self.read_leases.insert(peer, Nanos(expect.read_lease));
     }
 
     pub(super) fn read_lease_of(&self, peer: NodeId) -> Nanos {
-        self.upgraded.get(&peer).copied().unwrap_or_default()
+        self.read_leases.get(&peer).copied().unwrap_or_default()
     }
 
     /// The peers that were recently refused for their configuration, and why.

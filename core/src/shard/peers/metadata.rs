@@ -2,18 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::Peers;
+use crate::frame::extension::{self, Changed, LogRetention, Settings};
 use crate::frame::greeting::{LogName, NodeAddress, Welcome};
-use crate::frame::v2::{self, Changed, LogRetention, Settings};
+use crate::frame::{header, version};
 use crate::id::{ConnectionId, GroupId};
-use crate::shard::{Config, WIRE_VERSION};
+use crate::shard::Config;
 use crate::topology::{CATALOG, Log, Topology};
 
 #[derive(Debug, Default)]
 pub(super) struct Metadata {
     /// Built when the first client of a revision asks.
-    current: Option<(v2::Message, Welcome)>,
-    /// The clients that read wire version 2.
+    current: Option<(extension::Message, Welcome)>,
+    /// The clients whose connection this shard has accepted.
     pub(super) subscribers: BTreeSet<ConnectionId>,
     /// The wire version of each client, also of those whose requests other shards forward.
     pub(super) versions: BTreeMap<ConnectionId, u8>,
@@ -43,11 +46,11 @@ fn welcome(config: &Config, topology: &Topology) -> Welcome {
         cluster_name: config.cluster_name.clone().into(),
         nodes,
         logs: logs.collect(),
-        version: WIRE_VERSION,
+        version: header::VERSION,
     }
 }
 
-fn settings(topology: &Topology) -> v2::Message {
+fn settings(topology: &Topology) -> extension::Message {
     let retention = user_logs(topology).filter_map(|(group, log)| {
         let limit = log.retention?;
         Some(LogRetention {
@@ -56,7 +59,7 @@ fn settings(topology: &Topology) -> v2::Message {
             group: group.0,
         })
     });
-    v2::Message::Settings(Settings {
+    extension::Message::Settings(Settings {
         revision: topology.revision,
         log_shards: user_logs(topology).map(|(_, log)| log.shard.0).collect(),
         retention: retention.collect(),
@@ -66,20 +69,16 @@ fn settings(topology: &Topology) -> v2::Message {
 }
 
 impl Peers<'_> {
-    pub(crate) fn send_metadata(&mut self, connection: ConnectionId, version: u8) {
-        let state = (version >= v2::VERSION_5).then(|| self.state_frame());
-        let Metadata { current, subscribers, .. } = &mut self.peers.metadata;
-        let (config, topology) = (&self.cx.config, &self.cx.topology);
-        let (settings, welcome) =
-            current.get_or_insert_with(|| (settings(topology), welcome(config, topology)));
+    /// The welcome comes last.
+    pub(crate) fn send_metadata(&mut self, connection: ConnectionId) {
+        let reads_identity = self.peers.client_version(connection) >= version::IDENTITY;
+        let state = if reads_identity { self.state_frame() } else { Bytes::new() };
+        let (settings, welcome) = self.peers.metadata.current.get_or_insert_with(|| {
+            (settings(&self.cx.topology), welcome(&self.cx.config, &self.cx.topology))
+        });
+        let settings = self.cx.encoder.extension_frame(settings).head;
         let mut frame = self.cx.encoder.frame(welcome);
-        if version >= v2::VERSION {
-            subscribers.insert(connection);
-            frame.head =
-                [state.unwrap_or_default(), self.cx.encoder.frame_v2(settings).head, frame.head]
-                    .concat()
-                    .into();
-        }
+        frame.head = [state, settings, frame.head].concat().into();
         self.cx.reply_frame(connection, frame);
     }
 
@@ -94,8 +93,10 @@ impl Peers<'_> {
         {
             return;
         }
-        let frame =
-            self.cx.encoder.frame_v2(&v2::Message::Changed(Changed { revision: new.revision }));
+        let frame = self
+            .cx
+            .encoder
+            .extension_frame(&extension::Message::Changed(Changed { revision: new.revision }));
         for connection in &self.peers.metadata.subscribers {
             self.cx.reply_frame(*connection, frame.clone());
         }

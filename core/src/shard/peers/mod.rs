@@ -23,8 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::Effect;
 use super::common::Context;
 use super::replicas::{Replicas, ReplicasState};
-use crate::frame::Lane;
-use crate::frame::v2;
+use crate::frame::extension;
 use crate::id::{ConnectionId, GroupId, Nanos, NodeId};
 use crate::topology::Topology;
 use durability::DurabilityReports;
@@ -125,16 +124,6 @@ impl PeersState {
         self.identities.on_stored();
     }
 
-    /// Whether a peer reads wire version 2.
-    pub(super) fn speaks_v2(&self, peer: NodeId) -> bool {
-        self.handshake.speaks_v2(peer)
-    }
-
-    /// Whether a client reads wire version 2.
-    pub(super) fn is_v2_client(&self, connection: ConnectionId) -> bool {
-        self.client_version(connection) >= v2::VERSION
-    }
-
     /// A client's wire version; 0 for any other connection.
     pub(super) fn client_version(&self, connection: ConnectionId) -> u8 {
         *self.metadata.versions.get(&connection).unwrap_or(&0)
@@ -148,15 +137,6 @@ impl PeersState {
     /// The read lease that a peer grants.
     pub(super) fn read_lease_of(&self, peer: NodeId) -> Nanos {
         self.handshake.read_lease_of(peer)
-    }
-
-    pub(super) fn downgrade(
-        &mut self,
-        peer: NodeId,
-        lane: Lane,
-        level: crate::topology::Level,
-    ) -> bool {
-        self.handshake.downgrade(peer, lane, level)
     }
 
     /// Whether a peer may yet report that this node has lost writes, or its whole directory.
@@ -224,7 +204,7 @@ impl Peers<'_> {
     /// Updates links and clients after the topology has replaced `old`.
     pub(super) fn follow_topology(&mut self, old: &Topology) {
         self.update_links();
-        self.learn(v2::ClusterState {
+        self.learn(extension::ClusterState {
             identity: self.cx.topology.identity,
             access_revision: self.cx.topology.restriction_revision,
         });
@@ -256,11 +236,10 @@ impl Peers<'_> {
         if self.cx.peer_fault_count > self.peers.faults.0 {
             self.peers.faults = (self.cx.peer_fault_count, now.after(FAULT_TTL));
         }
-        let PeersState { liveness, nodes, handshake, .. } = &mut *self.peers;
+        let PeersState { liveness, nodes, .. } = &mut *self.peers;
         let groups = &mut self.replicas.groups;
         if liveness.retune(now, groups.memberships()) {
             liveness.review_outages(now, self.replicas.term_changed_at);
-            self.replicas.quiescence.may_wait = nodes.iter().all(|it| handshake.speaks_v2(*it));
             for peer in nodes {
                 self.replicas.quiescence.set_timeout(*peer, liveness.pace(*peer).shortest);
             }

@@ -23,7 +23,7 @@ use crate::log::pins::{Change, Pin, PinsFile, Start};
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub(super) incarnation: Incarnation,
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// Start numbers by generation, latest first; 0 if unknown.
     pub(super) starts: Vec<u64>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Identities {
 impl Identities {
     /// Adds this start, whose journal resumes at `beginning`.
     pub(crate) fn open(mut file: PinsFile, start: Start, beginning: Lsn) -> Self {
-        assert!(start.life > file.first().life(), "generations increase");
+        assert!(start.generation > file.first().generation(), "generations increase");
         assert!(start.number != 0, "a start has a number");
         Self {
             start: file.add_start(start, beginning),
@@ -68,20 +68,20 @@ impl Identities {
 
     /// This node's generation and start numbers, for a `Hello`.
     pub(super) fn starts(&self) -> (u64, Vec<u64>) {
-        let life = self.file.first().life();
+        let generation = self.file.first().generation();
         let number = |past: u64| {
             let mut starts = self.file.first().starts.iter();
-            let start = starts.find(|start| start.life + past == life);
+            let start = starts.find(|start| start.generation + past == generation);
             start.map_or(0, |start| start.number)
         };
-        let past_max = life.min(START_COUNT_MAX as u64);
-        (life, (0..past_max).map(number).collect())
+        let past_max = generation.min(START_COUNT_MAX as u64);
+        (generation, (0..past_max).map(number).collect())
     }
 
     /// The lowest LSN at which a later generation resumed the journal.
-    pub(super) fn resumed_at(&self, life: u64) -> Option<Lsn> {
+    pub(super) fn resumed_at(&self, generation: u64) -> Option<Lsn> {
         let lives = self.file.first().starts.iter().zip(&self.file.first().beginnings);
-        let later = lives.filter(|(start, _)| start.life > life);
+        let later = lives.filter(|(start, _)| start.generation > generation);
         later.map(|(_, beginning)| *beginning).min()
     }
 
@@ -109,7 +109,7 @@ impl Identities {
         directory: &Directory,
     ) -> Result<(), (RefusedReason, &'static str)> {
         let number = match directory.starts.first() {
-            Some(number) if directory.life > 0 && *number > 0 => *number,
+            Some(number) if directory.generation > 0 && *number > 0 => *number,
             _ => return Err((RefusedReason::BadFrame, "its Hello has no start number")),
         };
         let known = self.file.pins().find(|pin| pin.node == node).copied();
@@ -123,7 +123,7 @@ impl Identities {
         let pin = Pin {
             node,
             incarnation: directory.incarnation,
-            start: Start { life: directory.life, number },
+            start: Start { generation: directory.generation, number },
         };
         if known != Some(pin) {
             self.waiting.insert(node, self.file.set_pin(pin));
@@ -156,12 +156,12 @@ fn verify(pin: &Pin, directory: &Directory) -> Result<(), (RefusedReason, &'stat
                    use `ringwood member replace`";
         return Err((RefusedReason::WrongIncarnation, why));
     }
-    if directory.life < pin.start.life {
+    if directory.generation < pin.start.generation {
         let why = "its data directory is an outdated backup or copy; put the newer one back, or \
                    use `ringwood member replace`";
         return Err((RefusedReason::StaleDirectory, why));
     }
-    let past = usize::try_from(directory.life - pin.start.life).ok();
+    let past = usize::try_from(directory.generation - pin.start.generation).ok();
     let number = past.and_then(|past| directory.starts.get(past));
     if number != Some(&pin.start.number) {
         let why = "its data directory is a copy or backup that was started separately; \
@@ -182,15 +182,15 @@ mod tests {
     fn directory(incarnation: u64, starts: &[u64]) -> Directory {
         Directory {
             incarnation: Incarnation(incarnation),
-            life: starts.len() as u64,
+            generation: starts.len() as u64,
             starts: starts.iter().rev().copied().collect(),
         }
     }
 
     fn known(file: &[u8], number: u64) -> Identities {
         let pins = PinsFile::read(file, TAG, Vec::new()).expect("valid");
-        let life = pins.first().life() + 1;
-        Identities::open(pins, Start { life, number }, Lsn(0))
+        let generation = pins.first().generation() + 1;
+        Identities::open(pins, Start { generation, number }, Lsn(0))
     }
 
     fn write(known: &mut Identities, file: &mut [u8], count: usize) {
@@ -270,9 +270,9 @@ mod tests {
             assert!(next.verify(NOW, PEER, &directory(8, &[1])).is_err());
             assert!(next.is_pinned(PEER), "pinned before the restart");
             write(&mut next, &mut file, 1 + number as usize % 2);
-            let (life, starts) = next.starts();
+            let (generation, starts) = next.starts();
             assert_eq!(
-                (life, starts[0], starts[1]),
+                (generation, starts[0], starts[1]),
                 (number - 100, number, if number == 102 { 100 } else { number - 1 })
             );
         }

@@ -193,7 +193,9 @@ pub struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    pub(crate) fn of(bytes: Bytes) -> Self {
+    /// The result of one request.
+    #[must_use]
+    pub fn of(bytes: Bytes) -> Self {
         Self { disk_size: bytes.len(), request_count: 1, slices: InlineVec::from_iter([bytes]) }
     }
 

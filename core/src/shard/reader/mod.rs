@@ -29,7 +29,7 @@ use bytes::Bytes;
 
 use super::common::{Context, Slot};
 use super::replicas::ReplicasState;
-use super::{LoadId, Request, Shape};
+use super::{Effect, LoadId, Shape};
 use crate::InlineVec;
 use crate::id::{Nanos, Offset};
 use crate::limits::{LOAD_COUNT_MAX, READER_PATIENCE};
@@ -64,8 +64,6 @@ pub(super) struct ReaderState {
     fills: Fills,
     ahead: ReadAhead,
     pub(super) copier: Copier,
-    /// The cache may have to grow or shrink.
-    pub(super) is_cache_due: bool,
     pub(super) read_back: read_back::ReadBack,
     events: VecDeque<(Slot, ReadEvent)>,
 }
@@ -137,19 +135,16 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub(super) fn end_turn(&mut self) {
-        self.advance_read_ahead();
-        self.reader.is_cache_due = true;
-    }
-
-    /// The request is made only when the host takes it, because a released host takes none.
-    pub(super) fn cache_request(&mut self) -> Option<Request> {
+    /// Asks the host for the slabs that the cache lacks, and returns those that it can spare.
+    pub(super) fn resize_cache(&mut self) {
         self.replicas.journal.window.reclaim();
         let cache = &mut self.replicas.journal.cache;
-        let order = cache.order_slab(self.cx.now).map(Request::AllocateSlab);
-        let request = order.or_else(|| cache.take_surplus(self.cx.now).map(Request::FreeSlab));
-        self.reader.is_cache_due = request.is_some();
-        request
+        while let Some(size) = cache.order_slab(self.cx.now) {
+            self.cx.effects.push(Effect::AllocateSlab(size));
+        }
+        while let Some(slab) = cache.take_surplus(self.cx.now) {
+            self.cx.effects.push(Effect::FreeSlab(slab));
+        }
     }
 
     /// A joint read has completed a round of requests, which shows that the disk is not hung.

@@ -1,7 +1,7 @@
 //! The tags of reads. The reader returns a tag with the result, and the shard routes by it.
 
 use crate::frame::code::ReadMode;
-use crate::frame::v2::fetch::Isolation;
+use crate::frame::extension::fetch::Isolation;
 use crate::id::{ConnectionId, GroupId, Index, Nanos, NodeId, Offset, RequestId};
 
 /// Why blocks are read.

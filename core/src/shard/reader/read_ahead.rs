@@ -80,7 +80,7 @@ impl Reader<'_> {
     }
 
     /// Starts all queued reads, or one round of them while the journal is busy.
-    pub(super) fn advance_read_ahead(&mut self) {
+    pub(crate) fn advance_read_ahead(&mut self) {
         let now = self.cx.now;
         if self.read_ahead_deadline().is_none_or(|due| now < due) {
             return;

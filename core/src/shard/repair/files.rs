@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Repair;
 use crate::id::Nanos;
 use crate::log::segment::span::{Segment, Span};
-use crate::shard::Request;
+use crate::shard::Effect;
 use crate::shard::config::node_tag;
 
 /// The pause after a check that has lacked a resource.
@@ -21,7 +21,7 @@ pub enum Occasion {
     AfterScrub,
 }
 
-/// See [`Request::CheckFiles`].
+/// See [`Effect::CheckFiles`].
 #[derive(Debug)]
 pub struct FileCheck {
     pub occasion: Occasion,
@@ -114,7 +114,7 @@ impl Repair<'_> {
                     .iter()
                     .any(|it| it.raft().configuration().members().len() == 1),
             };
-            self.cx.ask(Request::CheckFiles(Box::new(check)));
+            self.cx.effects.push(Effect::CheckFiles(Box::new(check)));
         }
         if files.awaits_rebuilds && self.repair.rebuilds.tasks().next().is_none() {
             files.awaits_rebuilds = false;

@@ -117,7 +117,7 @@ impl Repair<'_> {
     fn skip_trimmed_gap(&mut self, slot: Slot, fetched: &Fetched) -> bool {
         let group = &self.replicas.groups[slot];
         // A lost vote also means an unknown term, which must be recovered first.
-        let is_led = group.raft().leader().is_some() || group.raft().doubt().vote;
+        let is_led = group.raft().leader().is_some() || group.raft().possible_loss().vote;
         let is_busy = group.is_stopped() || !self.storage.writer(slot).may_be_dropped();
         if is_led || is_busy {
             return false;
@@ -140,7 +140,7 @@ impl Repair<'_> {
         group.resume_gaps(gaps);
         let members = configuration_of(group.log(), group.producers(), base.index);
         self.replicas().notify_raft(slot, |raft, out| {
-            raft.install_with(None, base, members, lsn, out);
+            raft.install(None, base, members, lsn, out);
         });
         let group = &mut self.replicas.groups[slot];
         group.on_raft_reset(lsn);
@@ -244,16 +244,8 @@ impl Repair<'_> {
                     return;
                 }
                 let members = prefix.producers.configurations_after(raft.last());
-                if !members.is_empty() {
-                    raft.enable_changes();
-                }
-                is_restored = raft.restored_with(
-                    prefix.tail,
-                    &members,
-                    prefix.commit,
-                    next_gap.is_none(),
-                    out,
-                );
+                is_restored =
+                    raft.restored(prefix.tail, &members, prefix.commit, next_gap.is_none(), out);
             });
             if !is_restored {
                 // Their term may be lost, and not recovered yet.
@@ -318,7 +310,7 @@ impl Repair<'_> {
             has_changed = raft.accept_loss(out);
         });
         if has_changed {
-            self.cx.ask(crate::shard::Request::SetAside);
+            self.cx.effects.push(crate::shard::Effect::SetAside);
             let log = self.replicas.groups[slot].name();
             let text = format!(
                 "log {log}: data loss accepted; records stored only on unsure replicas may be lost"
@@ -329,14 +321,14 @@ impl Repair<'_> {
 
     pub(super) fn unsure_alarms(&self) -> impl Iterator<Item = String> + '_ {
         let groups = self.replicas.groups.iter();
-        let unsure = groups.filter(|group| group.raft().doubt().is_any());
+        let unsure = groups.filter(|group| group.raft().possible_loss().is_any());
         unsure.map(|group| {
-            let doubt = group.raft().doubt();
+            let possible_loss = group.raft().possible_loss();
             let mut text = format!("log {}: this replica is unsure", group.name());
-            if doubt.vote {
+            if possible_loss.vote {
                 text.push_str(", its last votes are lost");
             }
-            if doubt.log {
+            if possible_loss.log {
                 text.push_str(", blocks at its end may be lost");
             }
             if let Some(gaps) = group.gaps() {
@@ -346,11 +338,11 @@ impl Repair<'_> {
                     write!(text, ", blocks {first} to {last} are lost, from offset {offset} on");
                 text += &describe_failures(&self.cx.topology, &gaps.failures);
             }
-            let doubters: Vec<&str> =
-                group.raft().doubters().map(|node| self.cx.topology.name_of(node)).collect();
-            let is_unsure = |node| group.raft().doubters().any(|other| other == node);
+            let unsure_members: Vec<&str> =
+                group.raft().unsure_members().map(|node| self.cx.topology.name_of(node)).collect();
+            let is_unsure = |node| group.raft().unsure_members().any(|other| other == node);
             if group.raft().membership().is_quorum(is_unsure) {
-                let _ = write!(text, "; no leader can be elected: {}", doubters.join(", "));
+                let _ = write!(text, "; no leader can be elected: {}", unsure_members.join(", "));
                 text.push_str(" are unsure; see `ringwood accept-loss --help`");
             }
             text

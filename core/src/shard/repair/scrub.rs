@@ -149,7 +149,7 @@ impl Repair<'_> {
     /// A segment is damaged. If a shared file is the cause, the segments of many other logs are too.
     pub(super) fn hasten_scrub(&mut self) {
         let pass = self.repair.scrub.pass.as_ref();
-        if self.cx.topology.has_shared_files() && pass.is_none_or(|it| it.rate < SCRUB_RATE_MAX) {
+        if pass.is_none_or(|it| it.rate < SCRUB_RATE_MAX) {
             self.request_scrub();
         }
     }

@@ -132,12 +132,12 @@ impl Replicas<'_> {
                 self.replicas.journal.put_hard_state(self.replicas.groups[slot].id(), hard);
                 self.replicas.groups[slot].on_hard_state_written();
             }
-            Output::Doubts(doubt) => {
+            Output::PossibleLoss(possible_loss) => {
                 let group = &mut self.replicas.groups[slot];
-                if group.gaps().is_some() && !doubt.holes {
+                if group.gaps().is_some() && !possible_loss.holes {
                     group.abandon_gaps();
                 }
-                self.replicas.journal.set_doubt(group.id(), doubt.or(group.lost()));
+                self.replicas.journal.set_possible_loss(group.id(), possible_loss.or(group.lost()));
                 group.on_loss_flags_changed();
             }
             Output::Send { to, message, after } => {

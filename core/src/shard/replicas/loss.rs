@@ -2,7 +2,7 @@
 
 use super::{Replicas, ReplicasState};
 use crate::id::{Lsn, NodeId};
-use crate::log::Doubt;
+use crate::log::PossibleLoss;
 
 impl Replicas<'_> {
     /// The disk does not show which logs lost writes, so all become unsure.
@@ -18,16 +18,17 @@ impl Replicas<'_> {
              unsure until they have caught up"
         ));
         // Each generation has two recovery numbers. The even one is for loss found at startup.
-        let number = 2 * self.replicas.journal.life() + 1;
+        let number = 2 * self.replicas.journal.generation() + 1;
         for slot in self.replicas.groups.slots() {
             self.notify_raft(slot, |raft, out| {
-                raft.fall_into_doubt(now, number, out);
+                raft.suspect_loss(now, number, out);
             });
         }
         // A deleted replica's vote counts for a later replica on this node.
         for group in self.replicas.journal.groups().collect::<Vec<_>>() {
-            let doubt = Doubt { vote: true, ..self.replicas.journal.doubt(group) };
-            self.replicas.journal.set_doubt(group, doubt);
+            let possible_loss =
+                PossibleLoss { vote: true, ..self.replicas.journal.possible_loss(group) };
+            self.replicas.journal.set_possible_loss(group, possible_loss);
         }
         // Promises made before the loss was known must not be sent.
         self.replicas.held.clear();

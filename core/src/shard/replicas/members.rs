@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::wire::decode_member_report;
 use super::{Group, RaftEvent, Replicas};
 use crate::fitness::may_lead;
-use crate::frame::v2::MemberReport;
+use crate::frame::extension::MemberReport;
 use crate::id::{GroupId, Index, NodeId};
 use crate::log::Entry;
 use crate::log::producers::Producers;
@@ -81,8 +81,7 @@ impl Replicas<'_> {
                     group.on_settled(epoch);
                     let BlockId { index, term } = group.raft().configuration_block();
                     // If the block has left the tail, 0 makes consumers read too much, not too little.
-                    let is_wanted = group.log().is_forced && self.cx.topology.has_leader_epochs();
-                    let block = group.tail().base_at(index).filter(|_| is_wanted);
+                    let block = group.tail().base_at(index).filter(|_| group.log().is_forced);
                     let offset = block.map_or(0, |it| it.next_offset.0);
                     let settled = Settled { epoch, index, term, offset };
                     self.emit(slot, RaftEvent::Settled(settled));
@@ -162,8 +161,6 @@ impl Replicas<'_> {
         };
         let now = self.cx.now;
         self.with_raft(slot, |raft, out| {
-            // The message shows that the cluster is upgraded, even if the topology here lags.
-            raft.enable_changes();
             raft.step_report(now, from, report, configurations, out);
         });
     }

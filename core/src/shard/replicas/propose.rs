@@ -8,7 +8,6 @@ use crate::log::block::opaque_append;
 use crate::log::builder::BlockStart;
 use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
-use crate::topology::Level;
 
 impl Replicas<'_> {
     /// Begins a block with space for a first append of `size` bytes; `None` if the journal is full.
@@ -62,7 +61,6 @@ impl Replicas<'_> {
         if group.time_index.is_due(size, term, end)
             && let mark = group.producers().state().time
             && let Some(payload) = group.time_index.close_interval(mark)
-            && self.cx.topology.level >= Level::V3
             && self.open_block(slot, BlockKind::Configuration, payload.len()).is_some()
         {
             let journal = &mut self.replicas.journal;

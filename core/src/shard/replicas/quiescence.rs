@@ -72,8 +72,6 @@ pub(crate) struct Quiescence {
     is_applied: bool,
     peers: BTreeMap<NodeId, PeerEpoch>,
     groups: SlotMap<GroupAcks>,
-    /// All peers report their terms.
-    pub(crate) may_wait: bool,
     /// Groups that have left a term with a leader: when all members must have done so, and that term.
     waits: VecDeque<(Nanos, Slot, Term)>,
     /// The groups whose new term is not reported yet.
@@ -84,15 +82,14 @@ pub(crate) struct Quiescence {
 
 impl Quiescence {
     /// Epochs include the journal generation, so they are not reused after a restart.
-    pub(crate) fn new(now: Nanos, life: u64) -> Self {
+    pub(crate) fn new(now: Nanos, generation: u64) -> Self {
         Self {
-            epoch: life << 32,
+            epoch: generation << 32,
             epoch_since: now,
             version: 1,
             is_applied: true,
             peers: BTreeMap::new(),
             groups: SlotMap::default(),
-            may_wait: false,
             waits: VecDeque::new(),
             unreported: Vec::new(),
             change_count: 0,
@@ -277,7 +274,7 @@ impl Replicas<'_> {
         quiescence.change_count += 1;
         quiescence.groups[slot].leader = None;
         quiescence.groups[slot].acks.clear();
-        let may_wait = quiescence.may_wait && raft.term() > before.0 && !groups[slot].is_stopped();
+        let may_wait = raft.term() > before.0 && !groups[slot].is_stopped();
         if may_wait {
             quiescence.unreported.push(slot);
         }

@@ -2,13 +2,13 @@
 
 use super::held::Content;
 use crate::frame::Lane;
+use crate::frame::extension::{self, GroupMembers, MemberReport};
 use crate::frame::message::Body;
 use crate::frame::message::Message;
 use crate::frame::peer::{AppendEntriesAck, StateReport, TimeoutNow, VoteReply, VoteRequest};
-use crate::frame::v2::{self, GroupMembers, MemberReport};
 use crate::id::NodeId;
 use crate::id::{GroupId, Index, Lsn, Term};
-use crate::log::Doubt;
+use crate::log::PossibleLoss;
 use crate::raft;
 use crate::raft::{BlockId, Configuration, ConfigurationEntry, ConfigurationReport, Raft};
 use crate::shard::Outgoing;
@@ -64,7 +64,7 @@ pub(super) fn encode_message(
                 last_term: report.last_term.0,
                 commit: report.commit.0,
                 group,
-                doubt: report.doubt.code(),
+                possible_loss: report.possible_loss.code(),
                 is_leader: u8::from(report.is_leader),
                 is_reply: u8::from(report.is_reply),
             },
@@ -117,9 +117,6 @@ pub(crate) fn decode_message(message: &Message<'_>) -> Option<(GroupId, raft::Me
 }
 
 fn encode_report(encoder: &mut Encoder, raft: &Raft, report: StateReport) -> Outgoing {
-    if raft.has_fixed_voters() {
-        return encoder.frame(&report);
-    }
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let members = |entry: ConfigurationEntry| GroupMembers {
         index: entry.block.index.0,
@@ -129,7 +126,7 @@ fn encode_report(encoder: &mut Encoder, raft: &Raft, report: StateReport) -> Out
         learners: entry.configuration.learners().map(|node| node.0).collect(),
     };
     let ConfigurationReport { committed, latest } = raft.configuration_report();
-    encoder.frame_v2(&v2::Message::MemberReport(MemberReport {
+    encoder.extension_frame(&extension::Message::MemberReport(MemberReport {
         report,
         committed: members(committed),
         latest: members(latest),
@@ -144,7 +141,7 @@ fn decode_report(body: &StateReport) -> raft::Report {
         last_term: Term(body.last_term),
         commit: Index(body.commit),
         // Unknown flags are read as the worst case.
-        doubt: Doubt::from_code(body.doubt).unwrap_or(Doubt::ALL),
+        possible_loss: PossibleLoss::from_code(body.possible_loss).unwrap_or(PossibleLoss::ALL),
         is_leader: body.is_leader == 1,
         is_reply: body.is_reply == 1,
     }

@@ -167,10 +167,6 @@ impl Replication<'_> {
         self.replicas.groups[slot].on_journaled(first.place.lsn);
         let group = &mut self.replicas.groups[slot];
         let members = group.producers().configurations_after(group.raft().last());
-        if !members.is_empty() {
-            // The topology here may not show the upgrade yet.
-            group.enable_member_changes();
-        }
         let apply_to =
             |raft: &mut Raft, out: &mut Outbox| raft.appended_with(now, &entries, &members, out);
         if bugs::is_on(Bug::CopiedBlocksNotReported) {

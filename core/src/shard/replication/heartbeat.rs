@@ -2,10 +2,10 @@
 
 use super::Replication;
 use crate::frame::Lane;
+use crate::frame::extension::{self, GroupTerm, Terms};
 use crate::frame::peer::{
     ArchivedHeartbeat, ArchivedHeartbeatAck, Beat, BeatAck, Heartbeat, HeartbeatAck,
 };
-use crate::frame::v2::{self, GroupTerm, Terms};
 use crate::id::{GroupId, Index, Nanos, NodeId, Term};
 use crate::limits::GROUP_COUNT_MAX;
 use crate::shard::common::Slot;
@@ -125,11 +125,10 @@ impl Replication<'_> {
             let terms =
                 groups.map(|group| GroupTerm { term: group.raft().term().0, group: group.id().0 });
             let terms = terms.collect();
-            let frame = self.cx.encoder.frame_v2(&v2::Message::Terms(Terms { terms }));
+            let frame =
+                self.cx.encoder.extension_frame(&extension::Message::Terms(Terms { terms }));
             for peer in self.peers.nodes() {
-                if self.peers.speaks_v2(*peer) {
-                    self.cx.send(*peer, Lane::Control, frame.clone());
-                }
+                self.cx.send(*peer, Lane::Control, frame.clone());
             }
         }
     }
@@ -150,7 +149,7 @@ impl Replication<'_> {
             return;
         }
 
-        let (doubts_past, durable) =
+        let (is_unsure, durable) =
             (self.replicas().is_loss_durable(), self.replicas.journal.durable());
         let durable = self.replicas().reportable_lsn(durable);
         let heartbeat = Heartbeat {
@@ -161,7 +160,7 @@ impl Replication<'_> {
             write_span: self.reported_write_span().0,
             epoch: self.replicas.quiescence.epoch(),
             durable_through: 0,
-            doubts_past: u8::from(doubts_past),
+            is_unsure: u8::from(is_unsure),
             beats: Vec::new(),
         };
         for (place, mut beats) in self.pending_beats().into_iter().enumerate() {
@@ -173,7 +172,7 @@ impl Replication<'_> {
                 continue;
             }
             let pace = self.peers.liveness.pace(peer);
-            let may_report = doubts_past || self.peers.has_reported(peer);
+            let may_report = is_unsure || self.peers.has_reported(peer);
             let frame = self.cx.encoder.frame(&Heartbeat {
                 timeout: pace.shortest.0,
                 interval: pace.interval.0,

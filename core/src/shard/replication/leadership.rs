@@ -7,7 +7,7 @@ use crate::fitness::{Duty, Obstacle, may_lead};
 use crate::frame::Lane;
 use crate::frame::client::{ArchivedTransfer, TransferReply};
 use crate::frame::code::TransferOutcome;
-use crate::frame::v2::{self, KeepLeader};
+use crate::frame::extension::{self, KeepLeader};
 use crate::id::{ConnectionId, GroupId, NodeId};
 use crate::raft::TransferRefusal;
 use crate::shard::common::Slot;
@@ -25,12 +25,10 @@ impl Replication<'_> {
             self.replication.declines_leadership || !may_lead(&self.cx.topology, self.cx.config.me);
         let is_full = self.must_hand_over();
         let is_leaving = is_drained || is_full || self.is_overrun();
-        // A version 1 peer would never give a log back.
         let stable_since = |peer| {
             self.peers
                 .liveness
                 .stable_since(now, peer)
-                .filter(|_| self.peers.speaks_v2(peer))
                 .filter(|_| is_leaving || !self.peers.liveness.is_lossy(now, peer))
         };
         let peers = self.peers.nodes().iter().map(|peer| (*peer, stable_since(*peer)));
@@ -119,9 +117,9 @@ impl Replication<'_> {
         };
         if to == self.cx.config.me {
             self.replication.balancer.keep(group, term);
-        } else if self.peers.speaks_v2(to) {
+        } else {
             let keep = KeepLeader { term: term.0 + 1, group: group.0 };
-            let frame = self.cx.encoder.frame_v2(&v2::Message::KeepLeader(keep));
+            let frame = self.cx.encoder.extension_frame(&extension::Message::KeepLeader(keep));
             self.cx.send(to, Lane::Control, frame);
         }
     }

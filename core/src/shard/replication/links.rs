@@ -3,11 +3,10 @@
 use super::Replication;
 use crate::fitness::Obstacle;
 use crate::frame::Lane;
-use crate::frame::v2::{self, Probe};
+use crate::frame::extension::{self, Probe};
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::raft::Membership;
 use crate::shard::common::Slot;
-use crate::topology::Level;
 
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(100);
 /// While a link is broken, probes tell the peers so, and ask for their links.
@@ -42,10 +41,10 @@ impl Replication<'_> {
     }
 
     fn send_probe(&mut self, to: NodeId, sent_at: u64, is_reply: bool) {
-        if !self.peers.speaks_v2(to) || !self.peers.liveness.is_connected(to) {
+        if !self.peers.liveness.is_connected(to) {
             return;
         }
-        let frame = self.cx.encoder.frame_v2(&v2::Message::Probe(Probe {
+        let frame = self.cx.encoder.extension_frame(&extension::Message::Probe(Probe {
             sent_at,
             epoch: self.replicas.quiescence.epoch(),
             troubled: self.peers.liveness.troubled(self.cx.now),
@@ -97,13 +96,12 @@ impl Replication<'_> {
         }
     }
 
-    /// The nodes that have long been silent here, although a peer reaches them. Below level 5 there are none,
-    /// because an older peer would hand the logs back.
+    /// The nodes that have long been silent here, although a peer reaches them.
     pub(super) fn find_unlinked(&mut self) -> Vec<NodeId> {
         let (now, links) = (self.cx.now, self.peers.liveness.bad_links(self.cx.now));
         let broken = links.filter(|it| matches!(it, Obstacle::BrokenLink(_)));
         let mut broken = Vec::from_iter(broken.filter_map(|it| it.peer()));
-        if broken.is_empty() || self.cx.topology.level < Level::V5 {
+        if broken.is_empty() {
             return Vec::new();
         }
         let mut peers = self.peers.nodes().to_vec();

@@ -103,7 +103,7 @@ impl Replication<'_> {
     fn defers_election(&mut self, slot: Slot) -> bool {
         let (now, groups) = (self.cx.now, &mut self.replicas.groups);
         // An unsure replica does not campaign, and needs its timer to query the others.
-        if groups[slot].raft().doubt().is_any() {
+        if groups[slot].raft().possible_loss().is_any() {
             return false;
         }
         if !self.peers.awaits_reports(now) {

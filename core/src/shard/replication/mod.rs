@@ -38,7 +38,7 @@ use takeover::Takeovers;
 pub(super) struct ReplicationState {
     pub(super) balancer: Balancer,
     space_queue: SpaceQueue,
-    /// See [`Event::HandOver`](crate::shard::Event::HandOver).
+    /// See [`Input::HandOver`](crate::shard::Input::HandOver).
     pub(super) declines_leadership: bool,
     stall: Stall,
     links: links::LinkWatch,

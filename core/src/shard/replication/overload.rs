@@ -5,7 +5,7 @@
 
 use super::Replication;
 use crate::frame::Lane;
-use crate::frame::v2::{self, IntakeLimit};
+use crate::frame::extension::{self, IntakeLimit};
 use crate::id::{Nanos, NodeId};
 use crate::shard::storage::is_cache_short;
 
@@ -45,11 +45,11 @@ impl Replication<'_> {
         let limit = whole.map(|it| intake.share_of(it).max(least));
         if limit.or(intake.limit_of(me)).is_some() {
             let bytes_per_second = limit.unwrap_or(0);
-            let frame = self
-                .cx
-                .encoder
-                .frame_v2(&v2::Message::IntakeLimit(IntakeLimit { bytes_per_second }));
-            for peer in self.peers.nodes().iter().filter(|it| self.peers.speaks_v5(**it)) {
+            let frame =
+                self.cx.encoder.extension_frame(&extension::Message::IntakeLimit(IntakeLimit {
+                    bytes_per_second,
+                }));
+            for peer in self.peers.nodes() {
                 self.cx.send(*peer, Lane::Control, frame.clone());
             }
         }

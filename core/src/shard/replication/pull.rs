@@ -89,8 +89,7 @@ impl Replication<'_> {
         let (first, last) = (Index(body.first.to_native()), Index(body.last.to_native()));
         let source = NodeId(body.source.to_native());
         // A replica that is catching up may not know the current members.
-        let may_be_member = raft.membership().is_other(source) || !raft.has_fixed_voters();
-        let is_other = source != from && source != raft.me() && may_be_member;
+        let is_other = source != from && source != raft.me();
         if first == Index(0) || last < first || !is_other {
             self.cx.peer_fault_count += 1;
             return;
@@ -118,7 +117,7 @@ impl Replication<'_> {
         }
         let follows = first.0 - 1 <= known.0;
         let has_space = self.replication.pulls.list.len() < PULL_COUNT_MAX;
-        if follows && has_space && !raft.doubt().is_any() {
+        if follows && has_space && !raft.possible_loss().is_any() {
             self.request_from_source(pull);
         } else {
             self.end_pull(pull);

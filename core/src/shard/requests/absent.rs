@@ -6,7 +6,6 @@ use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, TransferOutc
 use crate::frame::message::Message;
 use crate::id::{ConnectionId, GroupId, NodeId};
 use crate::shard::common::Slot;
-use crate::topology::CATALOG;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestKind {
@@ -31,19 +30,12 @@ impl RequestKind {
 }
 
 impl Requests<'_> {
-    /// The node to ask instead, or node 0 for any; `None` if the log does not exist. A client that
-    /// `follows_catalog` may know a log that this node has yet to learn of.
-    pub(crate) fn redirect(
-        &self,
-        group: GroupId,
-        request: u64,
-        follows_catalog: bool,
-    ) -> Option<NodeId> {
+    /// The node to ask instead, or node 0 for any; `None` if the log does not exist. A client
+    /// may know a log that this node has yet to learn of.
+    pub(crate) fn redirect(&self, group: GroupId, request: u64) -> Option<NodeId> {
         let topology = &self.cx.topology;
         let Some(log) = topology.logs.get(&group) else {
-            let may_lag = follows_catalog
-                && group >= topology.next_group
-                && topology.logs.contains_key(&CATALOG);
+            let may_lag = group >= topology.next_group;
             return may_lag.then_some(NodeId(0));
         };
         // Retries get different voters, since any one may be down.
@@ -96,7 +88,7 @@ impl Requests<'_> {
     /// Answers all pending requests of a replica that is being deleted.
     pub(crate) fn retire(&mut self, slot: Slot) {
         while self.release_first(slot) {}
-        let redirect = self.redirect(self.replicas.groups[slot].id(), 0, false);
+        let redirect = self.redirect(self.replicas.groups[slot].id(), 0);
         if redirect.is_some() {
             // The other replicas may still commit them.
             self.abandon_acks(slot, None);

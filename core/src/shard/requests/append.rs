@@ -10,7 +10,7 @@ use crate::bugs::{self, Bug};
 use crate::frame::Frame;
 use crate::frame::client::{AppendReply, ArchivedAppend};
 use crate::frame::code::{Durability, NotCommittedReason, Outcome};
-use crate::frame::v2::append::{Conditions, Operation, Reason, Waited};
+use crate::frame::extension::append::{Conditions, Operation, Reason, Waited};
 use crate::id::Nanos;
 use crate::id::{
     ConnectionId, Epoch, Index, NodeId, Offset, ProducerId, RequestId, Sequence, Term,
@@ -24,7 +24,7 @@ use crate::raft::ProposeRefusal;
 use crate::shard::Shortage;
 use crate::shard::common::{Cause, Commit, Slot};
 use crate::shard::replicas::{Fullness, Group};
-use crate::topology::{CATALOG, Level};
+use crate::topology::CATALOG;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendRefusal {
@@ -161,14 +161,7 @@ impl Requests<'_> {
             ProposeRefusal::Full => AppendRefusal::backpressure(Cause::Uncommitted),
         })?;
         self.check_share(group)?;
-        if group.log().restoring.is_some() {
-            return Err(AppendRefusal::overloaded());
-        }
-        if is_control || conditions.token > 0 || conditions.has_attributes {
-            self.check_upgraded()?;
-        }
-        // The listener sends batches only at level 2, so this shard is about to learn of it.
-        if conditions.is_batch && self.cx.topology.level < Level::V2 {
+        if !self.takes_writes(slot) {
             return Err(AppendRefusal::overloaded());
         }
         let ack = Ack {

@@ -7,9 +7,9 @@ use crate::InlineVec;
 use crate::archive::{Archived, Want};
 use crate::frame::client::FetchReply;
 use crate::frame::code::FetchOutcome;
-use crate::frame::v2::fetch::{Isolation, UNAVAILABLE_RETRY_US};
+use crate::frame::extension::fetch::{Isolation, UNAVAILABLE_RETRY_US};
 use crate::id::GroupId;
-use crate::shard::Request;
+use crate::shard::Effect;
 use crate::shard::common::Slot;
 use crate::shard::reader::FetchRequest;
 
@@ -51,7 +51,7 @@ impl Requests<'_> {
                 if !request.takes(1) {
                     return self.reply_fetch(slot, &request, FetchOutcome::Ok);
                 }
-                return self.cx.ask(Request::ColdRead(Box::new(ColdRead {
+                return self.cx.effects.push(Effect::ColdRead(Box::new(ColdRead {
                     group: group.id(),
                     archived,
                     want,

@@ -8,7 +8,7 @@ use super::append::AppendRefusal;
 use super::retries::Ack;
 use crate::bugs::{self, Bug};
 use crate::frame::code::NotCommittedReason;
-use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::frame::extension::append::{Conditions, Operation, Reason};
 use crate::id::{Index, Offset};
 use crate::log::block::AppendHeader;
 use crate::log::producers::{ProducerRefusal, Verdict};
@@ -29,15 +29,11 @@ pub(super) enum Confirmed {
 }
 
 impl Requests<'_> {
-    /// A cluster with a catalog is about to be upgraded, so its clients retry.
-    pub(super) fn check_upgraded(&self) -> Result<(), AppendRefusal> {
-        match self.cx.topology.has_catalog() {
-            true => Ok(()),
-            false if self.cx.topology.logs.contains_key(&CATALOG) => {
-                Err(AppendRefusal::overloaded())
-            }
-            false => Err(AppendRefusal::extended(Reason::NotUpgraded, 0)),
-        }
+    /// Whether clients may append to the log and trim it. If not, they try again.
+    pub(super) fn takes_writes(&self, slot: Slot) -> bool {
+        let group = &self.replicas.groups[slot];
+        group.log().restoring.is_none()
+            && (self.cx.topology.takes_writes() || group.id() == CATALOG)
     }
 
     /// The offset of the next record, after those of the open block.

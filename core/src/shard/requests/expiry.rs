@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::clocks::REPORT_TTL;
-use crate::frame::v2::Aged;
+use crate::frame::extension::Aged;
 use crate::id::{GroupId, Nanos, NodeId, Offset};
 
 /// Samples kept per retention period, unless the log asks for a finer granularity.

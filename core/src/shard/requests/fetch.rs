@@ -12,17 +12,18 @@ use crate::fair_queue::Demand;
 use crate::frame::Frame;
 use crate::frame::client::{ArchivedFetch, FetchReply};
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::frame::v2::append::MODE_ATTRIBUTES;
-use crate::frame::v2::fetch::{IN_LINE_RETRY_US, Isolation, MODE_SUBSCRIPTION, reader_of};
-use crate::frame::v2::{LEASE_READ_MODE, VERSION_3, VERSION_7};
+use crate::frame::extension::LEASE_READ_MODE;
+use crate::frame::extension::append::MODE_ATTRIBUTES;
+use crate::frame::extension::fetch::{IN_LINE_RETRY_US, Isolation, MODE_SUBSCRIPTION, reader_of};
+use crate::frame::version::{BATCHES, SUBSCRIPTIONS};
 use crate::id::{ConnectionId, Index, Nanos, Offset, RequestId};
 use crate::limits::{FETCH_SIZE_MAX, FETCH_WAITING_MAX, READ_PENDING_MAX};
 use crate::log::block::expand::Expansion;
 use crate::log::transactions::Stability;
+use crate::shard::Effect;
 use crate::shard::common::{Encoder, Slot, trusted_blocks};
 use crate::shard::reader::FetchRequest;
 use crate::shard::replicas::Group;
-use crate::shard::{Effect, Request};
 
 /// A fetch reply that lacks only its blocks.
 #[derive(Debug)]
@@ -97,14 +98,14 @@ impl Requests<'_> {
             mode: ReadMode::from_code(body.mode & !MODE_ATTRIBUTES)
                 .unwrap_or(ReadMode::Linearizable),
             reads_attributes: body.mode & MODE_ATTRIBUTES != 0,
-            reads_batches: body.mode & MODE_ATTRIBUTES != 0 && version >= VERSION_3,
-            isolation: match version >= VERSION_3 {
+            reads_batches: body.mode & MODE_ATTRIBUTES != 0 && version >= BATCHES,
+            isolation: match version >= BATCHES {
                 true => Isolation::of(frame),
                 false => Isolation::None,
             },
             reported: None,
         };
-        if body.mode & MODE_SUBSCRIPTION != 0 && version >= VERSION_7 {
+        if body.mode & MODE_SUBSCRIPTION != 0 && version >= SUBSCRIPTIONS {
             return self.on_subscription(slot, request, wait > Nanos(0));
         }
 
@@ -350,7 +351,7 @@ impl Requests<'_> {
                     size_max: request.size_max as usize,
                     reads_attributes: request.reads_attributes,
                 };
-                return self.cx.ask(Request::Expand(reply, expansion));
+                return self.cx.effects.push(Effect::Expand(reply, Box::new(expansion)));
             }
             if !request.reads_attributes {
                 let mut plain = BytesMut::with_capacity(size);

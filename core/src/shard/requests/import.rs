@@ -2,7 +2,7 @@
 
 use super::Requests;
 use crate::archive::{Import, ImportError, Imported, OBJECT_SIZE};
-use crate::frame::v2::append::Conditions;
+use crate::frame::extension::append::Conditions;
 use crate::id::{Index, Offset};
 use crate::limits::{APPEND_RECORD_COUNT_MAX, BLOCK_APPEND_COUNT_MAX};
 use crate::log::block::batch::{self, Batch, NO_TIMESTAMP};
@@ -30,7 +30,9 @@ impl Requests<'_> {
     ) -> Result<Imported, ImportError> {
         let slot = self.replicas.active_slot(request.group).filter(|slot| {
             let group = &self.replicas.groups[*slot];
-            group.is_established() && group.log().restoring == Some(request.source)
+            self.cx.topology.takes_writes()
+                && group.is_established()
+                && group.log().restoring == Some(request.source)
         });
         let (slot, mut block_count) = (slot.ok_or(ImportError::NotLeader)?, 0);
         if blocks.is_empty() && self.check_import(slot).is_ok() {

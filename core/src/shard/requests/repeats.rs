@@ -19,7 +19,7 @@ use super::retries::Ack;
 use crate::bugs::{self, Bug};
 use crate::frame::client::AppendReply;
 use crate::frame::code::{Durability, Outcome};
-use crate::frame::v2::append::{Conditions, Reason};
+use crate::frame::extension::append::{Conditions, Reason};
 use crate::log::block::AppendHeader;
 use crate::shard::common::Slot;
 

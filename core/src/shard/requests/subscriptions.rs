@@ -7,7 +7,7 @@
 use super::Requests;
 use super::fetch::readable_end;
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::frame::v2::fetch::Isolation;
+use crate::frame::extension::fetch::Isolation;
 use crate::id::{Nanos, Offset};
 use crate::limits::FETCH_WAITING_MAX;
 use crate::shard::common::Slot;

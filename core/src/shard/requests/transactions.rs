@@ -4,13 +4,12 @@ use super::Requests;
 use super::append::AppendRefusal;
 use super::retries::Ack;
 use crate::frame::code::NotCommittedReason;
-use crate::frame::v2::append::{Conditions, Operation, Reason};
+use crate::frame::extension::append::{Conditions, Operation, Reason};
 use crate::id::Index;
 use crate::limits::LOG_TRANSACTION_COUNT_MAX;
 use crate::log::block::{AppendHeader, BlockKind};
 use crate::log::transactions::{Marker, OpenTransaction, Step, Ticket};
 use crate::shard::common::Slot;
-use crate::topology::Level;
 
 impl Requests<'_> {
     /// Handles a step. It always commits a block, so its answer is current. A repeat has the same
@@ -22,9 +21,6 @@ impl Requests<'_> {
         conditions: &Conditions,
         ack: Ack,
     ) -> Result<(), AppendRefusal> {
-        if self.cx.topology.level < Level::V2 {
-            return Err(AppendRefusal::extended(Reason::NotUpgraded, 0));
-        }
         self.replicas().close_block();
         let group = &self.replicas.groups[slot];
         let (state, end) = (&group.producers().state().transactions, group.tail().next_offset());

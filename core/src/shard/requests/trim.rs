@@ -10,8 +10,8 @@ use crate::bugs::{self, Bug};
 use crate::frame::Frame;
 use crate::frame::client::{ArchivedTrimRequest, TrimReply};
 use crate::frame::code::TrimOutcome;
-use crate::frame::v2::Aged;
-use crate::frame::v2::trim::{STALE_TOKEN, token_of};
+use crate::frame::extension::Aged;
+use crate::frame::extension::trim::{STALE_TOKEN, token_of};
 use crate::id::{ConnectionId, Index, Nanos, NodeId, Offset, RequestId, UnixSeconds};
 use crate::log::block::{BlockKind, TRIM_SIZE, trim_append};
 use crate::raft::ProposeRefusal;
@@ -58,7 +58,7 @@ impl Requests<'_> {
         let is_below = |fence| token_of(frame).is_some_and(|token| token < fence);
         let result = if is_below(group.producers().committed_fence()) {
             return self.reply_trim(slot, connection, request, STALE_TOKEN);
-        } else if group.log().restoring.is_some() {
+        } else if !self.takes_writes(slot) {
             Err(TrimOutcome::Busy)
         } else if is_below(group.producers().state().fence) {
             self.check_trim(slot).and(Err(TrimOutcome::Busy))
@@ -188,9 +188,7 @@ impl Requests<'_> {
         }
         self.requests.retention_at = now.after(RETENTION_PAUSE);
         self.requests.votes.drop_stale(now);
-        if self.cx.topology.has_catalog() {
-            self.evict_producers();
-        }
+        self.evict_producers();
         for slot in self.replicas.groups.slots() {
             let group = &self.replicas.groups[slot];
             let (log, tiering) = (group.log(), group.log().tiering);
@@ -277,7 +275,7 @@ impl Requests<'_> {
             true => Some(own),
             false => votes.of(node, group.id(), seconds),
         };
-        let end = self.cx.clocks.reached(self.cx.now, raft.membership(), vote)?;
+        let end = raft.membership().reached(vote)?;
         Some(end.min(group.end_offset()))
     }
 }

@@ -15,13 +15,12 @@ use super::{RETRY_AFTER_US, Requests};
 use crate::frame::Frame;
 use crate::frame::client::AppendReply;
 use crate::frame::code::{NotCommittedReason, Outcome};
-use crate::frame::v2::append::{Conditions, Reason};
+use crate::frame::extension::append::{Conditions, Reason};
 use crate::id::{ConnectionId, Index, Nanos, Offset};
 use crate::log::block::large::{FragmentsSum, Stub, TAG_FRAGMENT};
 use crate::log::block::{AppendHeader, BlockKind, RECORD_PREFIX_SIZE, opaque_append};
 use crate::log::state::log_state::Change;
 use crate::shard::common::Slot;
-use crate::topology::Level;
 
 /// The next fragment is stored once no more than this many are uncommitted. Appends to other logs
 /// queue behind them.
@@ -88,15 +87,11 @@ impl Requests<'_> {
         let stub = Stub::of_payload(&frame.payload().contiguous())
             .filter(|it| it.is_batch == conditions.is_batch)
             .ok_or(AppendRefusal::of(NotCommittedReason::Malformed))?;
-        // Only a log at level 3 has a limit.
         let fits = |max| u64::from(stub.body_size) <= max + RECORD_PREFIX_SIZE as u64;
-        match stub.is_batch {
-            // The listener applies the topic's limit. It has seen level 3, so this shard is about to.
-            true if self.cx.topology.level < Level::V3 => Err(AppendRefusal::overloaded()),
-            false if !self.replicas.groups[slot].log().record_size_max.is_some_and(fits) => {
-                Err(AppendRefusal::of(NotCommittedReason::RecordTooLarge))
-            }
-            _ => Ok(stub),
+        // The Kafka listener applies the topic's limit.
+        match stub.is_batch || self.replicas.groups[slot].log().record_size_max.is_some_and(fits) {
+            true => Ok(stub),
+            false => Err(AppendRefusal::of(NotCommittedReason::RecordTooLarge)),
         }
     }
 

@@ -113,10 +113,7 @@ impl Storage<'_> {
     ) -> Option<Lsn> {
         self.replicas().close_block();
         let current = self.replicas.groups[slot].producers().latest();
-        match current.is_extended() {
-            true => checkpoint.producers.extend(current.count_max()),
-            false => checkpoint.producers.limit(current.count_max()),
-        }
+        checkpoint.producers.extend(current.count_max());
         let lsn = put_bounded(&mut self.replicas.journal, &mut checkpoint)?;
 
         let group = &mut self.replicas.groups[slot];

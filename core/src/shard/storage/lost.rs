@@ -31,8 +31,8 @@ impl Storage<'_> {
             return;
         }
         group.on_block_lost(index);
-        let doubt = self.replicas.journal.doubt(group.id()).or(group.lost());
-        self.replicas.journal.set_doubt(group.id(), doubt);
+        let possible_loss = self.replicas.journal.possible_loss(group.id()).or(group.lost());
+        self.replicas.journal.set_possible_loss(group.id(), possible_loss);
         if let Some(lsn) = self.replicas().put_loss_flags(slot) {
             self.storage.relocation.moved.push_back(Moved {
                 slot,
@@ -47,11 +47,12 @@ impl Storage<'_> {
     pub(super) fn clear_loss_flags(&mut self, slot: Slot) {
         let group = &mut self.replicas.groups[slot];
         // A pending relocation may be that of a lost block.
-        let is_settled = self.storage.relocation.moved.is_empty() && !group.raft().doubt().is_any();
+        let is_settled =
+            self.storage.relocation.moved.is_empty() && !group.raft().possible_loss().is_any();
         let covered = self.replicas.journal.checkpoint_durable(group.id());
         if is_settled && !group.lacks_above(covered) {
             group.on_losses_covered();
-            self.replicas.journal.set_doubt(group.id(), group.lost());
+            self.replicas.journal.set_possible_loss(group.id(), group.lost());
         }
     }
 

@@ -16,7 +16,7 @@ use crate::log::arena::Arenas;
 use crate::log::segment::link::ExtentMap;
 use crate::log::segment::span::Span;
 use crate::shard::common::Slot;
-use crate::shard::{Request, SegmentWriteId};
+use crate::shard::{Effect, SegmentWriteId};
 
 /// A journal file that must become a shared file. It is reported like a segment write.
 #[derive(Clone, Debug)]
@@ -129,7 +129,7 @@ impl Storage<'_> {
             }
             let write = *round.write.insert(self.storage.next_write_id());
             let slot = self.cx.shape.ring.slot_of(round.file);
-            self.cx.ask(Request::Share(Share { write, ring_position: slot, spans }));
+            self.cx.effects.push(Effect::Share(Share { write, ring_position: slot, spans }));
             if bugs::is_on(Bug::CheckpointBeforeTableSync) {
                 self.end_spans(&round.members, true);
             }

@@ -67,8 +67,7 @@ impl Storage<'_> {
         let (shape, durable) = (&self.cx.shape, self.replicas.journal.durable());
         let below = evict_below(self.replicas, shape);
         // A packed write is cheaper than a relocation, which reads each block from the disk.
-        let prefers_pack = self.cx.topology.has_catalog()
-            && self.replicas.groups.len() >= PACK_LOG_COUNT_MIN
+        let prefers_pack = self.replicas.groups.len() >= PACK_LOG_COUNT_MIN
             && is_cache_short(self.replicas, shape);
         let group = &mut self.replicas.groups[slot];
         let (writer, relocation) = (&mut self.storage.writers[slot], &mut self.storage.relocation);

@@ -78,8 +78,7 @@ impl Storage<'_> {
         let small_segment_size = shape.small_segment_size(group.log());
         let limit = small_segment_size.unwrap_or(u64::MAX);
         let limit = limit.min(shape.backlog_size_max());
-        let suits = self.cx.topology.has_shared_files()
-            && group.unsegmented_size() < limit
+        let suits = group.unsegmented_size() < limit
             && size * APPENDS_PER_FILE_MAX >= append_count * shape.ring.file_size
             && !writer.is_roll_due
             && writer.lost_until.is_none()

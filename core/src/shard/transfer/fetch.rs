@@ -65,11 +65,11 @@ pub(super) struct Fetches {
 }
 
 impl Fetches {
-    pub(super) fn new(life: u64) -> Self {
+    pub(super) fn new(generation: u64) -> Self {
         Self {
             list: Vec::new(),
             waiting: VecDeque::new(),
-            last_number: life << 32,
+            last_number: generation << 32,
             timeout: FetchTimeout::default(),
         }
     }

@@ -46,7 +46,7 @@ impl Transfer<'_> {
             return Err(match group.gaps() {
                 // The block is after a gap that is being filled, perhaps by the requester.
                 Some(gaps) if gaps.keeps(last, request.sum) => BlockOutcome::Busy,
-                _ if group.raft().doubt().lacks_blocks() && last > group.raft().last() => {
+                _ if group.raft().possible_loss().lacks_blocks() && last > group.raft().last() => {
                     BlockOutcome::Lost
                 }
                 _ => BlockOutcome::Absent,

@@ -170,7 +170,7 @@ impl Transfer<'_> {
 
             self.replicas().notify_raft(slot, |raft, out| {
                 raft.let_go(out);
-                raft.install_with(Some(from), base, members, lsn, out);
+                raft.install(Some(from), base, members, lsn, out);
             });
             let group = &mut self.replicas.groups[slot];
             group.on_raft_reset(lsn);

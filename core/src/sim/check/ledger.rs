@@ -262,7 +262,7 @@ impl Ledger {
                         raft.hard_state(),
                         raft.tail().last_index(),
                         raft.tail().last_sum(),
-                        raft.doubt(),
+                        raft.possible_loss(),
                     )
                 })
                 .collect();
@@ -362,10 +362,10 @@ impl Ledger {
             };
             let mut is = GroupState::of(raft, was);
             is.remember(is.hard);
-            let doubt = raft.doubt();
+            let possible_loss = raft.possible_loss();
             let has_blocks = *is_whole || is.sums.starts_with(&was.sums);
             assert!(
-                has_blocks || doubt.lacks_blocks(),
+                has_blocks || possible_loss.lacks_blocks(),
                 "a replica lost blocks without becoming unsure"
             );
             // A write in flight may have added a vote in the same term, or a later term.
@@ -374,12 +374,12 @@ impl Ledger {
             // Damage can bring back a block of a deleted log. Its replica is opened only to be deleted again.
             let is_deleted = was.first_segment == Tombstone::FINAL.next_segment;
             assert!(
-                *is_whole || has_vote || doubt.vote || is_deleted,
+                *is_whole || has_vote || possible_loss.vote || is_deleted,
                 "a replica lost a vote without becoming unsure: {:?} was {:?}",
                 is.hard,
                 was.hard
             );
-            marks.losses_doubted += u64::from(doubt.is_any());
+            marks.losses_doubted += u64::from(possible_loss.is_any());
             found.push(is);
         }
         self.had.push(self.durable.clone());
@@ -466,7 +466,10 @@ impl Ledger {
         let is_flag_durable = !by_group(&self.groups, rafts.clone())
             .zip(&self.durable)
             .any(|(raft, state)| raft.is_some() && state.is_unsure);
-        if !is_open && is_flag_durable && rafts.into_iter().all(|raft| !raft.doubt().is_any()) {
+        if !is_open
+            && is_flag_durable
+            && rafts.into_iter().all(|raft| !raft.possible_loss().is_any())
+        {
             self.damage = Damage::Rebuilt;
         }
     }

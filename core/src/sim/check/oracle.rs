@@ -206,7 +206,7 @@ impl Oracle {
     /// Records a journal write: its batches in the node's ledger, and its blocks as candidates for commit.
     pub(crate) fn on_store(&mut self, node: Party, store: &Store) {
         let read = store.runs.iter().map(|bytes| journal::read(bytes)).collect();
-        self.ledgers[node].on_store(store.write, store.opens_life, read);
+        self.ledgers[node].on_store(store.write, store.opens_generation, read);
         for bytes in &store.runs {
             if self.records.iter().any(|it| it.blocks.is_some()) {
                 self.keep_written(bytes);
@@ -562,7 +562,6 @@ impl Oracle {
 fn assert_no_faults(faults: &Faults) {
     assert!(faults.disagreement_count == 0, "a replica reports conflicting committed blocks");
     assert!(faults.malformed_count == 0, "a replica reports a malformed message");
-    assert!(faults.unknown_sender_count == 0, "a replica reports an unknown sender");
 }
 
 /// Checksums of the blocks up to `base`. Only the last is known; the others are 0.

@@ -10,15 +10,16 @@ use super::producer::Producer;
 use super::reader::Reader;
 use crate::frame::Lane;
 use crate::frame::assembler::{Assembler, TagPolicy};
+use crate::frame::extension::Received;
+use crate::frame::extension::append::Conditions;
 use crate::frame::greeting::Hello;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::{Body, Message};
-use crate::frame::v2::append::Conditions;
+use crate::frame::version;
 use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
 use crate::id::{ClusterId, Nanos, NodeId};
 use crate::limits::FRAME_ALIGN;
 use crate::log::block::Block;
-use crate::shard::WIRE_VERSION;
 use crate::sim::check::history::History;
 use crate::sim::check::oracle::Oracle;
 use crate::sim::plan::swarm::Swarm;
@@ -188,8 +189,8 @@ impl Client {
         let hello = Hello {
             cluster: ClusterId(0).0.to_le_bytes(),
             lane: Lane::Client.code(),
-            version_min: WIRE_VERSION,
-            version_max: WIRE_VERSION,
+            version_min: version::CURRENT,
+            version_max: version::CURRENT,
             ..Hello::default()
         };
         self.connection.send(&hello, 0, 0, &[]);
@@ -205,7 +206,9 @@ impl Client {
         assembler.push(chunk.bytes);
         loop {
             let frame = match assembler.next() {
-                Ok(Some(frame)) => frame,
+                Ok(Some(Received::Frame(frame))) => frame,
+                // Its log and the nodes are known to it.
+                Ok(Some(Received::Extension(_))) => continue,
                 Ok(None) => break,
                 Err(refusal) => {
                     assert!(*has_corruption, "a node sent an invalid frame: {refusal}");

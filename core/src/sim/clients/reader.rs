@@ -4,7 +4,7 @@
 use super::model::{Connection, Context};
 use crate::frame::client::{ArchivedFetchReply, ArchivedTrimReply, Fetch, StatusRequest, Transfer};
 use crate::frame::code::{FetchOutcome, ReadMode};
-use crate::frame::v2::LEASE_READ_MODE;
+use crate::frame::extension::LEASE_READ_MODE;
 use crate::id::{GroupId, Nanos};
 use crate::sim::check::history::{Audit, check_blocks};
 use crate::sim::check::trims;

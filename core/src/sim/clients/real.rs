@@ -10,14 +10,14 @@ use bytes::Bytes;
 use super::ClientInput;
 use super::model::Context;
 use crate::client::{
-    AskError, Client, Config, Effect, Effects, FetchRequest, Fetched, Identity, Input, LinkFault,
-    Outcome, RecordsBuilder,
+    AskError, Client, Config, Effect, Effects, FetchRequest, FetchedBlocks, Identity, Input,
+    Isolation, LinkFault, Options, Outcome, RecordsBuilder,
 };
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::ReadMode;
+use crate::frame::extension::Received;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Message;
-use crate::frame::v2::Received;
 use crate::id::{ConnectionId, Epoch, GroupId, Nanos, Offset, ProducerId};
 use crate::log::block::records;
 use crate::sim::check::history::{
@@ -98,7 +98,7 @@ pub(crate) struct RealClient {
 }
 
 impl RealClient {
-    /// Creates the client with this number. Client 0 speaks only wire version 1.
+    /// Creates the client with this number.
     pub(crate) fn new(
         number: usize,
         group: GroupId,
@@ -123,11 +123,8 @@ impl RealClient {
             request_timeout,
             seed: rng.next(),
         });
-        if number > 0 {
-            client.enable_v2();
-            if rng.one_in(2) {
-                client.use_lease_reads();
-            }
+        if rng.one_in(2) {
+            client.use_lease_reads();
         }
         Self {
             client,
@@ -230,15 +227,17 @@ impl RealClient {
         let assembler = &mut self.links.get_mut(&connection).expect("found above").assembler;
         assembler.push(chunk.bytes);
         for frame_count in 0.. {
-            match assembler.next_any() {
-                Ok(Some(Received::V1(frame))) => {
+            match assembler.next() {
+                Ok(Some(Received::Frame(frame))) => {
                     self.client.step(
                         context.now,
                         Input::Received { connection, frame },
                         &mut self.effects,
                     );
                 }
-                Ok(Some(Received::V2(message))) => self.client.step_v2(connection, message),
+                Ok(Some(Received::Extension(message))) => {
+                    self.client.step_extension(connection, message)
+                }
                 Ok(None) if frame_count > 0 => break,
                 Ok(None) => {
                     self.client.on_progress(context.now, connection);
@@ -273,13 +272,15 @@ impl RealClient {
         let every = context.swarm.append_every;
         let every = if token < FULL_RATE_RECORD_COUNT { every } else { every.max(SLOW_PAUSE) };
         self.append_at = context.now.after(context.rng.about(every));
-        let input = Input::Append {
-            group: self.group,
-            token,
-            since: context.now,
-            records: builder.finish(),
-        };
-        self.client.step(context.now, input, &mut self.effects);
+        let times = (token, context.now, context.now);
+        self.client.submit(
+            context.now,
+            self.group,
+            times,
+            builder.finish(),
+            Options::default(),
+            &mut self.effects,
+        );
     }
 
     fn start_read(&mut self, context: &mut Context<'_>) {
@@ -294,8 +295,14 @@ impl RealClient {
         };
         self.read_count += 1;
         self.read = Some(Read { request, requested_at: context.history.tick() });
-        let input = Input::Fetch { group: self.group, token: self.read_count, request };
-        self.client.step(context.now, input, &mut self.effects);
+        self.client.fetch(
+            context.now,
+            self.group,
+            self.read_count,
+            request,
+            (Isolation::None, 0),
+            &mut self.effects,
+        );
     }
 
     /// Checks the client's results up to its next network action, and returns that action.
@@ -326,7 +333,9 @@ impl RealClient {
                     }
                 }
                 Effect::Welcomed => {}
-                Effect::Appended { token, outcome } => self.on_appended(token, outcome, context),
+                Effect::Appended { token, outcome, .. } => {
+                    self.on_appended(token, outcome, context)
+                }
                 Effect::Fetched { token, result } => self.on_fetched(token, result, context),
                 other => panic!("the client reports a result without a request: {other:?}"),
             }
@@ -338,7 +347,7 @@ impl RealClient {
         let mut assembler = Assembler::new(TagPolicy::Exact(ClusterTag::of(CLUSTER)));
         assembler.push(frame.clone());
         // An extended append is read as an `Append` too.
-        let Ok(Some(Received::V1(frame))) = assembler.next_any() else {
+        let Ok(Some(Received::Frame(frame))) = assembler.next() else {
             return;
         };
         let Ok(Message::Append(append)) = frame.message() else {
@@ -377,7 +386,7 @@ impl RealClient {
     fn on_fetched(
         &mut self,
         token: u64,
-        result: Result<Fetched, AskError>,
+        result: Result<FetchedBlocks, AskError>,
         context: &mut Context<'_>,
     ) {
         let read = self.read.take().filter(|_| token == self.read_count);
@@ -398,7 +407,8 @@ impl RealClient {
                     context.marks.corruptions_refused += 1;
                     return;
                 };
-                self.cursor = check_blocks(self.group.0, from.0, &fetched.blocks, committed);
+                self.cursor =
+                    check_blocks(self.group.0, from.0, &fetched.slices().concat(), committed);
                 let offsets = records.iter().map(|record| record.offset.0);
                 assert!(
                     offsets.eq(from.0..self.cursor),
@@ -423,7 +433,11 @@ impl RealClient {
                 return;
             }
             Err(
-                AskError::Damaged | AskError::NoLeader | AskError::Unreachable | AskError::TimedOut,
+                AskError::Damaged
+                | AskError::NoLeader
+                | AskError::Unreachable
+                | AskError::TimedOut
+                | AskError::Unavailable,
             ) => return,
             Err(error) => panic!("a read of log {} from {from} fails: {error}", self.group),
         };

@@ -284,7 +284,7 @@ impl World<'_> {
         let machine = &mut self.nodes[node];
         let shard = machine.process.iter().map(|process| &process.shard);
         let has_corrupt_segment = machine.disk.has_corrupt_segment()
-            || shard.flat_map(Shard::wounded_segments).next().is_some();
+            || shard.flat_map(Shard::corrupt_segments).next().is_some();
         // Peers would repair it, so no other checker would notice.
         assert!(
             !has_corrupt_segment || machine.is_damaged || machine.healed_at.is_some(),

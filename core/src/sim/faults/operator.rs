@@ -19,7 +19,7 @@ use crate::sim::rng::Rng;
 use crate::sim::world::network::Party;
 use crate::sim::world::node::{self, Arrival, Node, party_of};
 use crate::sim::world::{Event, World};
-use crate::topology::{CATALOG, Report, Settled, Topology};
+use crate::topology::{CATALOG, Level, Report, Settled, Topology};
 
 /// Logs that a run may create. One of them exists at a time, always under the same name.
 pub(crate) const NEW_LOG_COUNT: usize = 3;
@@ -99,7 +99,7 @@ impl World<'_> {
             && (self.nodes.len() == 3 || rng.one_in(2));
         self.founder_count = rng.pick(&[3, 3, self.nodes.len()]);
         let config = node::config(0, self.founder_count, &self.groups, 0);
-        let fixed = Topology::fixed(&config.voters, &config.logs, &self.placement);
+        let fixed = Topology::founding(&config.voters, &config.logs, &self.placement);
         let mut catalog = Catalog::founding(trims::with_retention(&self.burst_swarm, fixed));
         catalog.enable();
         if self.swarm.seed % 16 == 8 {
@@ -111,7 +111,10 @@ impl World<'_> {
         for group in &self.groups {
             self.oracle.add_log(*group, &founding.logs[group].founders);
         }
-        let first = catalog.found(&founding);
+        // A quarter of these clusters come from an older release.
+        let seed = self.swarm.seed;
+        let level = if seed % 8 == 6 { Level(1 + (seed / 8 % 5) as u8) } else { Level::LATEST };
+        let first = catalog.found_at(level, &founding);
         self.operator
             .insert(Operator {
                 catalog,
@@ -124,6 +127,9 @@ impl World<'_> {
                 is_scheduled: false,
             })
             .commit(first);
+        if let Some(raise) = self.operator().catalog.raise() {
+            self.operator().commit(raise);
+        }
         (self.founder_count..self.nodes.len()).for_each(|node| self.register(node));
         if self.swarm.seed % 11 < 3 {
             let limit = Change::LimitMoveRate(Some(self.swarm.shape.ring.file_size));

@@ -308,8 +308,8 @@ impl Swarm {
         Nanos((10 * round_trip).clamp(30 * MILLI, ELECTION_TIMEOUT_MAX.0))
     }
 
-    /// Whether an operator changes logs and members, as in half of the seeds with faults. `Swarm` is released
-    /// and cannot gain a field, so the operator is disabled as fault number 0.
+    /// Whether an operator changes logs and members, as in half of the seeds with faults. Shrinking omits it
+    /// as fault number 0.
     pub(crate) fn has_changes(&self) -> bool {
         self.seed.is_multiple_of(2)
             && self.node_count >= 3

@@ -12,7 +12,6 @@ use self::history::{Ending, Operation, Verb, is_linearizable};
 use crate::catalog::call::CallError;
 use crate::catalog::caller::{Caller, Failure, Fault, Next};
 use crate::catalog::request::{Guard, Intent, Prepared, Stamp, verdict};
-use crate::catalog::unguarded::{Origin, Stamps};
 use crate::catalog::{Action, Catalog, Change, Check, Entry, Health, LogOptions, Outcome, Refusal};
 use crate::id::{Nanos, UnixSeconds};
 use crate::lease::{Answer, Command, NAMED_CLAIM, Owner};
@@ -33,8 +32,7 @@ struct Write {
     client: usize,
     id: u64,
     verb: Verb,
-    /// A 0.1.1 client has no guard.
-    guard: Result<Guard, Origin>,
+    guard: Guard,
     /// When its caller stops waiting.
     deadline: Nanos,
 }
@@ -66,7 +64,6 @@ struct Node {
     /// Its clock is ahead by this much.
     clock_offset: Nanos,
     paused_until: Nanos,
-    stamps: Stamps,
     waiters: BTreeMap<u64, Write>,
 }
 
@@ -82,9 +79,6 @@ struct Request {
 
 #[derive(Debug, Default)]
 struct Client {
-    is_unguarded: bool,
-    /// For each node: when it accepted the connection, on its clock.
-    greeted_at: [Option<Nanos>; NODE_COUNT],
     request: Option<Request>,
     idle_until: Nanos,
 }
@@ -136,7 +130,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x5245_5155_4553_5453);
         let voters: Vec<_> = (0..NODE_COUNT).map(node::voter).collect();
-        let mut head = Catalog::founding(Topology::fixed(&voters, &[], &Placement::SINGLE));
+        let mut head = Catalog::founding(Topology::founding(&voters, &[], &Placement::SINGLE));
         head.enable();
         let first = head.entry(0, UnixSeconds(0), head.found(head.topology()));
         head.apply(first).expect("the first entry applies");
@@ -145,14 +139,11 @@ impl World {
             applied_count: 0,
             clock_offset: rng.about(Nanos(1_000 * SECOND.0)),
             paused_until: Nanos(0),
-            stamps: Stamps::default(),
             waiters: BTreeMap::new(),
         };
-        let mut nodes: Vec<Node> = (0..NODE_COUNT).map(node).collect();
-        nodes.iter_mut().for_each(|it| it.stamps.record(head.stamp(Nanos(0))));
-        let client = |_| Client { is_unguarded: rng.one_in(4), ..Client::default() };
+        let nodes: Vec<Node> = (0..NODE_COUNT).map(node).collect();
         Self {
-            clients: (0..CLIENT_COUNT).map(client).collect(),
+            clients: (0..CLIENT_COUNT).map(|_| Client::default()).collect(),
             rng,
             now: Nanos(0),
             events: BTreeMap::new(),
@@ -216,7 +207,7 @@ impl World {
         let action = Action::Request {
             seen: self.head.stamp(self.now).seen,
             subjects: vec![0; 50_000],
-            action: Box::new(Action::Refuse(Refusal::not_upgraded())),
+            action: Box::new(Action::Refuse(Refusal::new(Check::Invalid, "a flood", ""))),
         };
         let id = self.next_id();
         self.commit(self.head.entry(id, UnixSeconds(0), action));
@@ -252,13 +243,7 @@ impl World {
                 Next::Restart => request.id = new_id,
                 Next::Ask(node) => {
                     let id = request.id;
-                    let it = &mut self.clients[client];
-                    match it.greeted_at[node].filter(|_| it.is_unguarded && !self.rng.one_in(3)) {
-                        Some(greeted_at) => {
-                            self.send_write(client, node, Stamp { seen: 0, now: greeted_at })
-                        }
-                        None => self.send(Event::AtNode(node, Message::StampRequest(client, id))),
-                    }
+                    self.send(Event::AtNode(node, Message::StampRequest(client, id)));
                 }
                 Next::Fail(failure) => {
                     let ending = match failure {
@@ -275,22 +260,14 @@ impl World {
         }
     }
 
-    /// For a 0.1.1 client, the stamp stands for the handshake of a connection.
     fn send_write(&mut self, client: usize, node: usize, stamp: Stamp) {
         let it = &mut self.clients[client];
         let request = it.request.as_mut().expect("a request is in progress");
-        let origin = Origin {
-            id: request.id,
-            connection: (client as u16, stamp.now.0),
-            greeted_at: stamp.now,
-        };
-        it.greeted_at[node] = Some(stamp.now);
-        let stamp = (!it.is_unguarded).then_some(stamp);
         let write = Write {
             client,
             id: request.id,
             verb: request.verb,
-            guard: request.caller.on_stamp(self.now, stamp).ok_or(origin),
+            guard: request.caller.on_stamp(self.now, stamp),
             deadline: request.deadline,
         };
         request.sent.push((node, write));
@@ -336,16 +313,12 @@ impl World {
             ending,
         }));
         self.read(register);
-        // TCP does not duplicate, and the check of a 0.1.1 client's retry relies on that.
         for (node, write) in request.sent {
-            if ending.is_some() && write.guard.is_ok() && self.rng.one_in(4) {
+            if ending.is_some() && self.rng.one_in(4) {
                 self.send(Event::AtNode(node, Message::Write(write)));
             }
         }
-        // A 0.1.1 client's retry can be executed again if its result is forgotten while the client waits.
-        if self.clients.iter().all(|it| !it.is_unguarded || it.request.is_none())
-            && self.rng.one_in(8)
-        {
+        if self.rng.one_in(8) {
             self.flood();
         }
         let mean = self.rng.pick(&[Nanos(1_000), SECOND, Nanos(20 * SECOND.0)]);
@@ -395,8 +368,8 @@ impl World {
 
     fn execute(&mut self, node: usize, write: Write) {
         let (now, name) = (self.clock(node), NAME.to_owned());
-        let Node { catalog, stamps, .. } = &self.nodes[node];
-        let guard = write.guard.unwrap_or_else(|origin| stamps.guard(now, origin));
+        let catalog = &self.nodes[node].catalog;
+        let guard = write.guard;
         // A node that sees no other refuses to create a log, which another node may accept.
         let mut health = Health::default();
         if self.rng.one_in(4) {
@@ -422,7 +395,7 @@ impl World {
         };
         match prepared {
             Ok(Prepared::Propose(_, action)) => {
-                let is_late = write.guard.is_ok() && self.now > write.deadline;
+                let is_late = self.now > write.deadline;
                 assert!(!is_late, "no request is proposed after its caller's timeout\n{write:?}");
                 let entry = catalog.entry(write.id, UnixSeconds(0), *action);
                 self.send(Event::Commit(Box::new(entry)));
@@ -440,10 +413,10 @@ impl World {
 
     fn follow(&mut self, node: usize) {
         while let Some(entry) = self.log.get(self.nodes[node].applied_count).cloned() {
-            let (id, now, it) = (entry.id, self.clock(node), &mut self.nodes[node]);
+            let id = entry.id;
+            let it = &mut self.nodes[node];
             let result = verdict(it.catalog.apply(entry));
             it.applied_count += 1;
-            it.stamps.record(it.catalog.stamp(now));
             let waiters: Vec<_> = it.waiters.extract_if(.., |_, write| write.id == id).collect();
             for (_, write) in waiters {
                 match result.clone() {
@@ -454,12 +427,7 @@ impl World {
         }
     }
 
-    fn reply(&mut self, node: usize, write: Write, mut result: Result<Outcome, CallError>) {
-        if let Err(origin) = write.guard {
-            let (now, it) = (self.clock(node), &mut self.nodes[node]);
-            result =
-                result.map_err(|error| it.stamps.on_failure(it.catalog.stamp(now), origin, error));
-        }
+    fn reply(&mut self, node: usize, write: Write, result: Result<Outcome, CallError>) {
         self.send(Event::Reply(write.client, write.id, node, result));
     }
 }
@@ -486,7 +454,6 @@ mod tests {
             Bug::ExpiredRequestApplied,
             Bug::RefusalNotCommitted,
             Bug::RequestDeadlineIgnored,
-            Bug::RequestStampedOnArrival,
         ] {
             inject(Some(bug));
             assert!((0..500).any(|seed| caught(|| run(seed)).is_err()), "{bug:?}");

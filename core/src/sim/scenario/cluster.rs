@@ -3,8 +3,6 @@
 
 mod watch;
 
-use std::sync::Arc;
-
 use super::backend::{Backend, NodeAction, NodeState, Observation, Refusal, Replica};
 use crate::frame::code::ReadMode;
 use crate::id::{Index, Nanos, Term};
@@ -19,9 +17,8 @@ use crate::sim::report::trace::{Sink, Trace};
 use crate::sim::shards;
 use crate::sim::world::clock::{Clock, RATE};
 use crate::sim::world::network::Party;
-use crate::sim::world::node::{self, party_of};
+use crate::sim::world::node::party_of;
 use crate::sim::world::{Event, World};
-use crate::topology::{Level, Topology};
 
 /// Time for a healthy cluster to elect a leader and measure its links.
 const MEASURE_SPAN: Nanos = Nanos::from_millis(1_000);
@@ -54,8 +51,6 @@ pub(crate) struct Plan {
     /// One-way latency between any two parties.
     pub(crate) latency: Nanos,
     pub(crate) seed: u64,
-    /// Appends may carry fencing tokens, which needs feature level 1.
-    pub(crate) has_tokens: bool,
 }
 
 /// A world, and the events that it has yet to report to the script.
@@ -111,15 +106,6 @@ impl<'s> Cluster<'s> {
     }
 
     fn start(plan: &Plan, mut world: World<'s>) -> Self {
-        if plan.has_tokens {
-            let config = node::config(0, plan.node_count, &world.groups, 0);
-            let mut topology = Topology::fixed(&config.voters, &config.logs, &world.placement);
-            topology.level = Level::V1;
-            let topology = Arc::new(topology);
-            for node in &mut world.nodes {
-                node.topology = Some(Arc::clone(&topology));
-            }
-        }
         for node in 0..plan.node_count {
             world.schedule(Nanos(0), Event::Start { node });
         }

@@ -35,7 +35,6 @@ mod bully;
 pub(super) mod cluster;
 mod command;
 mod election;
-#[doc(hidden)]
 pub mod live;
 mod runner;
 mod script;
@@ -207,13 +206,7 @@ fn plan(lines: &[Line<'_>]) -> Result<Plan, Failure> {
     let client_count = commands().filter(is_client).count();
     match commands().next() {
         Some((_, Command::Nodes { count, latency })) if (1..=VOTER_COUNT_MAX).contains(count) => {
-            Ok(Plan {
-                node_count: *count,
-                client_count,
-                latency: *latency,
-                seed: SEED,
-                has_tokens: commands().any(|it| matches!(it.1, Command::Campaign { .. })),
-            })
+            Ok(Plan { node_count: *count, client_count, latency: *latency, seed: SEED })
         }
         first => Err(Failure {
             line: first.map_or(0, |(number, _)| number),

@@ -7,10 +7,11 @@ use super::link::LANES;
 use super::network::{Direction, Party};
 use super::node::{home_of, party_of};
 use super::sharded::Export;
+use super::shared::SharedTask;
 use super::{DiskOperation, Event, PendingRead, World};
+use crate::frame::extension::batch::{self, Packer};
 use crate::frame::header::FrameHeader;
 use crate::frame::refusal::Refusal;
-use crate::frame::v2::batch::{self, Packer};
 use crate::frame::{Kind, Lane};
 use crate::id::{Nanos, NodeId};
 use crate::pack::PackWrite;
@@ -28,7 +29,7 @@ impl World<'_> {
         match effect {
             Effect::Send { to, lane, frame } => self.send_to_peer(node, to, lane, frame),
             Effect::Reply { connection, frame, .. } => {
-                self.trace.mix(v1_header(&frame).map_or(0, |header| header.body_sum.into()));
+                self.trace.mix(frame_header(&frame).map_or(0, |header| header.body_sum.into()));
                 let bytes = joined(frame);
                 if let Some(accepted) = self.process(node).connections.get(&connection) {
                     let stream = accepted.stream;
@@ -43,7 +44,7 @@ impl World<'_> {
                 }
             }
             Effect::Store(store) => {
-                if store.opens_life {
+                if store.opens_generation {
                     self.nodes[node].disk.sync_journal();
                 }
                 self.oracle.on_store(node, &store);
@@ -52,7 +53,7 @@ impl World<'_> {
                 }
                 let ring = self.swarm.shape.ring;
                 let is_wrap = store.slot == 0 && store.position == 0;
-                self.marks.wraps += u64::from(is_wrap && !store.opens_life);
+                self.marks.wraps += u64::from(is_wrap && !store.opens_generation);
                 assert!(store.position < ring.file_size, "a write starts beyond the journal file");
                 let target = Target::File(Source::Journal { slot: store.slot });
                 let disk = &mut self.nodes[node].disk;
@@ -76,7 +77,7 @@ impl World<'_> {
                 let write = PackWrite { write, segment: (group, number), position, buffer };
                 self.write_segment(node, write);
             }
-            Effect::SegmentMend { write, group, number, position, buffer } => {
+            Effect::SegmentRebuild { write, group, number, position, buffer } => {
                 let target = Target::Rebuilt { group, number };
                 let number = self.nodes[node].disk.write(target, position, [buffer]);
                 self.schedule_completion(node, DiskOperation::Segment(number, write));
@@ -87,6 +88,30 @@ impl World<'_> {
             Effect::SegmentDiscard { group, number } => {
                 self.nodes[node].disk.discard(group, number);
             }
+            Effect::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
+            Effect::AllocateSlab(size) => self.process(node).ordered_slabs.push(size),
+            Effect::FreeSlab(mut slab) => assert!(slab.reclaim(), "a slab in use is freed"),
+            Effect::CheckFiles(_) => unreachable!("the host does not offer that"),
+            Effect::Report(report) => self.process(node).reports.unsent.push(report),
+            Effect::ColdRead(read) => self.read_archive(node, read),
+            Effect::Imported(result) => self.on_imported(node, result),
+            Effect::Clocks(clocks) => self.merge_clocks(node, *clocks),
+            Effect::Leadership(group, term, is_leader) => {
+                let mut rafts = self.process(node).shard.rafts();
+                let raft = rafts.find(|it| it.group() == group);
+                let led = raft.filter(|it| it.is_leader()).map(|it| it.term());
+                assert!(
+                    raft.is_none() || led == is_leader.then_some(term),
+                    "a node is told a role that its replica does not have"
+                );
+            }
+            Effect::Refused(..) => self.marks.links_refused += 1,
+            // A wiped machine returns with a new id.
+            Effect::Exclude(why) => panic!("a node with its own directory is excluded: {why}"),
+            // Skipped: the shard never reads the copy.
+            Effect::SetAside => {}
+            // Skipped: it only re-encodes records for a reply.
+            Effect::Expand(..) => unreachable!("no client stores Kafka batches"),
             Effect::Notice(text) => {
                 self.trace.emit(trace::Lane::Node(node), "says", format_args!("{text}"));
             }
@@ -110,7 +135,7 @@ impl World<'_> {
             for (header, body) in messages {
                 self.check_message(node, to, lane, &header, &[&header.write(), body].concat());
             }
-        } else if let Some(header) = v1_header(frame) {
+        } else if let Some(header) = frame_header(frame) {
             self.check_message(node, to, lane, &header, &frame.head);
         }
     }
@@ -203,8 +228,8 @@ fn joined(frame: Outgoing) -> Bytes {
     bytes.freeze()
 }
 
-/// `None` for a version 2 message. Those make no claim of durability for the oracle to check.
-fn v1_header(frame: &Outgoing) -> Option<FrameHeader> {
+/// `None` for an extension message. Those make no claim of durability for the oracle to check.
+fn frame_header(frame: &Outgoing) -> Option<FrameHeader> {
     match FrameHeader::read(&frame.head) {
         Err(Refusal::UnknownKind { .. }) => None,
         header => Some(header.expect("nodes send valid headers")),

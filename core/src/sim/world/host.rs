@@ -1,58 +1,74 @@
-//! Passes events to a shard, and serves its requests. Each kind is run, or skipped by name with the reason.
+//! Passes the inputs to a shard that come from its node's other threads. Each kind is run, or skipped by name with the reason.
 
 use super::World;
 use super::network::Party;
-use super::shared::SharedTask;
 use super::turn::Crashed;
 use crate::bugs::{self, Bug};
 use crate::clocks::{Clocks, TimeBounds};
 use crate::frame::Lane;
 use crate::id::Nanos;
 use crate::log::WriteId;
-use crate::shard::{Event, Request, Slab};
+use crate::shard::{Input, Slab};
 use crate::sim::check::trims;
 
 /// If a shard's memory limits change, they last for this many journal writes. Those fill one or two slabs.
 const LIMIT_WRITE_COUNT: u64 = 64;
 
 impl World<'_> {
-    pub(super) fn tell(&mut self, node: Party, event: Event<'_>) -> Result<(), Crashed> {
-        let skipped = match event {
-            Event::Message(..)
-            | Event::LinkRefused(..)
-            | Event::Topology(_)
-            | Event::Learn(_)
-            | Event::ColdRead(..)
-            | Event::Offer(..)
-            | Event::SpansRead(..)
-            | Event::LoadSkipped(_)
-            | Event::Slab(_)
-            | Event::ReadCacheSize(_)
-            | Event::ReplyRoom(..)
-            | Event::LinkRoom(..)
-            | Event::Import(..) => None,
-            Event::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
-            Event::Time(..) => Some("`pass_time` passes it, without counting a step"),
-            Event::Loaded(..) => Some("`Input::Loaded` has the same handler"),
-            Event::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
-            Event::CertificateExpired | Event::HandOver | Event::Rebalance => {
+    pub(super) fn tell(&mut self, node: Party, input: Input<'_>) -> Result<(), Crashed> {
+        let skipped = match input {
+            Input::Frame { .. }
+            | Input::FrameCut { .. }
+            | Input::ConnectionClosed(_)
+            | Input::PeerConnected(_)
+            | Input::StreamRefused { .. }
+            | Input::ConnectionRefused { .. }
+            | Input::PeerLost(_)
+            | Input::PeerRefused(_)
+            | Input::Stored(_)
+            | Input::PinsStored
+            | Input::PersistStored
+            | Input::SegmentStored(_)
+            | Input::SegmentRefused(..)
+            | Input::Loaded { .. }
+            | Input::Date(_)
+            | Input::Stop
+            | Input::TurnEnd => Some("`step` passes it through the router"),
+            Input::Performed => Some("it only changes metrics"),
+            Input::Message(..)
+            | Input::LinkRefused { .. }
+            | Input::Topology(_)
+            | Input::Learn(_)
+            | Input::ColdRead(..)
+            | Input::Offer(..)
+            | Input::SpansRead(..)
+            | Input::LoadSkipped(_)
+            | Input::Slab(_)
+            | Input::ReadCacheSize(_)
+            | Input::ReplyRoom(..)
+            | Input::LinkRoom(..)
+            | Input::Import(..) => None,
+            Input::CatalogRead(_) => Some("`read_catalog` passes it, without counting a step"),
+            Input::Time(..) => Some("`pass_time` passes it, without counting a step"),
+            Input::ShareDeclined(_) => Some("`Input::SegmentRefused` has the same handler"),
+            Input::CertificateExpired | Input::HandOver | Input::Rebalance => {
                 Some("it only hands leadership over")
             }
-            Event::CannotShare => Some("it only selects copying, which a quarter of the seeds use"),
-            Event::Expanded(..) => Some("no client stores Kafka batches"),
-            Event::OffersFileChecks | Event::FilesChecked(_) => {
+            Input::CannotShare => Some("it only selects copying, which a quarter of the seeds use"),
+            Input::Expanded(..) => Some("no client stores Kafka batches"),
+            Input::OffersFileChecks | Input::FilesChecked(_) => {
                 Some("the tests of the disk's shared files run the check")
             }
-            Event::SharedUsage(_) => Some("it only changes metrics"),
-            Event::ArchiveAlarms(_)
-            | Event::OutsiderAlarms(_)
-            | Event::CertificateAlarm(_)
-            | Event::SlowFrame => Some("it only changes a status"),
+            Input::SharedUsage(_) => Some("it only changes metrics"),
+            Input::ArchiveAlarms(_)
+            | Input::OutsiderAlarms(_)
+            | Input::CertificateAlarm(_)
+            | Input::SlowFrame => Some("it only changes a status"),
         };
         if let Some(reason) = skipped {
-            unreachable!("{event:?} is not simulated: {reason}");
+            unreachable!("{input:?} is not simulated: {reason}");
         }
-        self.checked(node, |now, it| it.shard.step_event(now, event, &mut it.effects))
+        self.checked(node, |now, it| it.shard.step(now, input, &mut it.effects))
     }
 
     /// Passes on what a node's worker thread would report at about the time of a journal write: an ordered slab, which the
@@ -60,12 +76,12 @@ impl World<'_> {
     pub(super) fn report_memory(&mut self, node: Party, write: WriteId) -> Result<(), Crashed> {
         if let Some(size) = self.process(node).ordered_slabs.pop() {
             let slab = if write.0.is_multiple_of(7) { None } else { Slab::new(size) };
-            self.tell(node, Event::Slab(slab))?;
+            self.tell(node, Input::Slab(slab))?;
         }
         if self.burst_swarm.changes_memory_limits() && write.0.is_multiple_of(LIMIT_WRITE_COUNT) {
             let period = write.0 / LIMIT_WRITE_COUNT;
-            self.tell(node, Event::ReadCacheSize(self.burst_swarm.read_cache_size(period)))?;
-            self.tell(node, Event::ReplyRoom(None, self.burst_swarm.reply_room(period)))?;
+            self.tell(node, Input::ReadCacheSize(self.burst_swarm.read_cache_size(period)))?;
+            self.tell(node, Input::ReplyRoom(None, self.burst_swarm.reply_room(period)))?;
         }
         Ok(())
     }
@@ -83,8 +99,8 @@ impl World<'_> {
                 stream.map_or(u64::MAX, |it| window.saturating_sub(it.in_flight_size() as u64));
             let link = &mut self.process(node).links[at];
             if link.lane != Lane::Control && link.room.replace(room) != Some(room) {
-                let event = Event::LinkRoom(link.id, link.lane, room);
-                self.tell(node, event)?;
+                let input = Input::LinkRoom(link.id, link.lane, room);
+                self.tell(node, input)?;
             }
         }
         Ok(())
@@ -96,45 +112,12 @@ impl World<'_> {
         let now = self.now;
         let it = self.process(node);
         it.catalog_at = Nanos(u64::MAX);
-        let event = Event::CatalogRead(revision);
-        it.shard.step_event(it.clock.local(now), event, &mut it.effects);
-    }
-
-    pub(super) fn serve_requests(&mut self, node: Party) {
-        while let Some(request) = self.process(node).shard.take_request() {
-            match request {
-                Request::Share(share) => self.begin_shared_task(node, SharedTask::Share(share)),
-                Request::AllocateSlab(size) => self.process(node).ordered_slabs.push(size),
-                Request::FreeSlab(mut slab) => assert!(slab.reclaim(), "a slab in use is freed"),
-                Request::CheckFiles(_) => unreachable!("the host does not offer that"),
-                Request::Report(report) => self.process(node).reports.unsent.push(report),
-                Request::ColdRead(read) => self.read_archive(node, read),
-                Request::Imported(result) => self.on_imported(node, result),
-                Request::Clocks(clocks) => self.merge_clocks(node, *clocks),
-                Request::Leadership(group, term, is_leader) => {
-                    let mut rafts = self.process(node).shard.rafts();
-                    let raft = rafts.find(|it| it.group() == group);
-                    let led = raft.filter(|it| it.is_leader()).map(|it| it.term());
-                    assert!(
-                        raft.is_none() || led == is_leader.then_some(term),
-                        "a node is told a role that its replica does not have"
-                    );
-                }
-                Request::Refused(..) => self.marks.links_refused += 1,
-                // A wiped machine returns with a new id.
-                Request::Exclude(why) => panic!("a node with its own directory is excluded: {why}"),
-                // Skipped: a link is dialled again after every refusal, only later.
-                Request::Redial(..) => {}
-                // Skipped: the shard never reads the copy.
-                Request::SetAside => {}
-                // Skipped: it only re-encodes records for a reply.
-                Request::Expand(..) => unreachable!("no client stores Kafka batches"),
-            }
-        }
+        let input = Input::CatalogRead(revision);
+        it.shard.step(it.clock.local(now), input, &mut it.effects);
     }
 
     /// Tombstones, tokens and certificates expire by a node's bounds, so one wrong clock must not move them.
-    fn merge_clocks(&mut self, node: Party, clocks: Clocks) {
+    pub(super) fn merge_clocks(&mut self, node: Party, clocks: Clocks) {
         let now = self.now;
         let own = trims::date(&self.swarm, node, now).0 * 1000;
         let voters = Vec::from_iter(self.nodes.iter().map(|machine| machine.id));
@@ -163,6 +146,6 @@ impl World<'_> {
         } else {
             process.time.bounds(local, own)
         };
-        process.shard.step_event(local, Event::Time(own, bounds), &mut process.effects);
+        process.shard.step(local, Input::Time(own, bounds), &mut process.effects);
     }
 }

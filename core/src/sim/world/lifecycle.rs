@@ -46,8 +46,8 @@ impl World<'_> {
         let groups = all_groups(&self.swarm, self.placement.shard_count());
         let mut config = config(node, self.founder_count, &groups, seed);
         let topology = machine.topology.clone().unwrap_or_else(|| {
-            let fixed = Topology::fixed(&config.voters, &config.logs, &self.placement);
-            trims::with_retention(&self.burst_swarm, fixed).into()
+            let topology = Topology::in_service(&config.voters, &config.logs, &self.placement);
+            trims::with_retention(&self.burst_swarm, topology).into()
         });
         config.me = machine.id;
         if config.voters.iter().all(|voter| voter.id != config.me) {
@@ -92,7 +92,7 @@ impl World<'_> {
             }
             disk.read(source, position, size, rng)
         };
-        let opened = Shard::open_in(
+        let opened = Shard::open(
             clock.local(self.now),
             config,
             &self.placement,
@@ -114,11 +114,11 @@ impl World<'_> {
                 return;
             }
         };
-        let cache_size = shard::Event::ReadCacheSize(self.burst_swarm.read_cache_size(0));
-        shard.step_event(clock.local(self.now), cache_size, &mut Effects::default());
+        let cache_size = shard::Input::ReadCacheSize(self.burst_swarm.read_cache_size(0));
+        shard.step(clock.local(self.now), cache_size, &mut Effects::default());
         if self.burst_swarm.serves_one_fetch() {
-            let room = shard::Event::ReplyRoom(None, 1);
-            shard.step_event(clock.local(self.now), room, &mut Effects::default());
+            let room = shard::Input::ReplyRoom(None, 1);
+            shard.step(clock.local(self.now), room, &mut Effects::default());
         }
         if self.skips_pre_vote {
             shard.disable_pre_vote();
@@ -201,7 +201,7 @@ impl World<'_> {
         let process = machine.process.take().expect("the process is running");
         // Transient read errors leave no corrupt segments for the next process.
         if !machine.is_misread {
-            let corrupt = process.shard.wounded_segments();
+            let corrupt = process.shard.corrupt_segments();
             machine.disk.keep_corrupt(corrupt);
         }
         self.timers[node] = DueTime::NEVER;

@@ -19,8 +19,8 @@ use crate::clocks::NodeTime;
 use crate::frame::OwnedFrame;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::code::RefusedReason;
+use crate::frame::extension::ClusterState;
 use crate::frame::header::ClusterTag;
-use crate::frame::v2::ClusterState;
 use crate::id::{ClusterId, ConnectionId, GroupId, Incarnation, Lsn, Nanos, NodeId, ShardId};
 use crate::log::WriteId;
 use crate::log::ring::Ring;
@@ -70,7 +70,7 @@ pub(crate) enum Arrival {
     Evicted(ConnectionId, RefusedReason),
     /// A message from a router of the same node.
     Envelope(Box<Envelope>),
-    /// On shard 0: a frame from a version 1 client of another shard's world, or its disconnection.
+    /// On shard 0: a frame from a single-connection client of another shard's world, or its disconnection.
     Input(ConnectionId, Option<Box<OwnedFrame>>),
     /// On that client's shard: the response of shard 0.
     Output(Box<Effect>),
@@ -302,7 +302,7 @@ impl Node {
     }
 }
 
-/// For a version 1 client of a shard other than 0: that shard.
+/// For a single-connection client of a shard other than 0: that shard.
 pub(crate) fn home_of(connection: ConnectionId) -> Option<ShardId> {
     let shard = (connection.0 >> u32::BITS) as u16;
     (shard > 0).then_some(ShardId(shard))

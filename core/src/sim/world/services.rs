@@ -20,7 +20,7 @@ use crate::archive::{
 };
 use crate::catalog::access::{Grant, Right};
 use crate::catalog::{Change, LogOptions};
-use crate::frame::v2::ClusterState;
+use crate::frame::extension::ClusterState;
 use crate::id::{GroupId, Index, Nanos, NodeId};
 use crate::log::block::{Block, blocks};
 use crate::shard::{ColdRead, ColdResult};

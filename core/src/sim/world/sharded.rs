@@ -3,7 +3,7 @@
 //! Shard k of all nodes is one [`World`], with its own disks, connections, clients, faults and
 //! oracle. The worlds share one virtual clock. They are coupled as a node's threads are: routers
 //! exchange envelopes through bounded queues, and when one shard's process ends, all do. Every
-//! second client acts as a version 1 client, whose connection belongs to shard 0.
+//! second client acts as a single-connection client, whose connection belongs to shard 0.
 
 use std::cell::RefCell;
 
@@ -25,9 +25,9 @@ const QUEUE_CAPACITY: usize = 4;
 /// An event in one world that affects another shard of the same node.
 #[derive(Debug)]
 pub(crate) enum Export {
-    /// Input for shard 0 from a version 1 client of this world.
+    /// Input for shard 0 from a single-connection client of this world.
     Input(Arrival),
-    /// Shard 0's response to a version 1 client of that shard's world.
+    /// Shard 0's response to a single-connection client of that shard's world.
     Output(ShardId, Effect),
     /// The process has ended, with or without a power cut.
     Ended { power: bool },

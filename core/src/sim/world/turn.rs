@@ -6,11 +6,12 @@ use super::link::{Link, LinkState};
 use super::network::{Chunk, Direction, End, Party, StreamId};
 use super::node::{Arrival, Process, home_of};
 use super::sharded::Export;
+use crate::frame::extension::Received;
 use crate::frame::refusal::Refusal;
-use crate::frame::v2::Received;
 use crate::frame::{Lane, OwnedFrame};
 use crate::id::{ConnectionId, Nanos, NodeId};
-use crate::shard::{Event, Input, Shortage};
+use crate::shard::ReadBuffer;
+use crate::shard::{Input, Shortage};
 use crate::sim::check::trims;
 use crate::sim::report::trace::{self, Standing};
 
@@ -89,7 +90,6 @@ impl World<'_> {
         self.process(node).inbox = inbox;
         self.report_link_rooms(node)?;
         self.step(node, Input::TurnEnd)?;
-        self.serve_requests(node);
         self.perform(node)
     }
 
@@ -111,7 +111,7 @@ impl World<'_> {
         }
     }
 
-    /// Steps one input. What a version 1 client sends goes to shard 0.
+    /// Steps one input. What a single-connection client sends goes to shard 0.
     fn step(&mut self, node: Party, input: Input<'_>) -> Result<(), Crashed> {
         let is_exported = |connection| home_of(connection) == Some(self.shard);
         match input {
@@ -233,10 +233,10 @@ impl World<'_> {
                 let Some(link) = self.find_link(node, stream) else {
                     return Ok(());
                 };
-                let (peer, lane) = (link.id, link.lane);
+                let peer = link.id;
                 match link.replies.push(&bytes) {
                     Some((code, why)) => {
-                        self.tell(node, Event::LinkRefused(peer, lane, code, &why))
+                        self.tell(node, Input::LinkRefused { peer, reason: code, why: &why })
                     }
                     None => Ok(()),
                 }
@@ -276,16 +276,16 @@ impl World<'_> {
                     "topology",
                     format_args!("revision {}", topology.revision),
                 );
-                self.tell(node, Event::Topology(topology))?;
+                self.tell(node, Input::Topology(topology))?;
                 self.update_links(node);
                 Ok(())
             }
-            Arrival::Learn(state) => self.tell(node, Event::Learn(state)),
-            Arrival::Offer(group, offer) => self.tell(node, Event::Offer(group, offer)),
-            Arrival::ColdRead(read, result) => self.tell(node, Event::ColdRead(&read, result)),
+            Arrival::Learn(state) => self.tell(node, Input::Learn(state)),
+            Arrival::Offer(group, offer) => self.tell(node, Input::Offer(group, offer)),
+            Arrival::ColdRead(read, result) => self.tell(node, Input::ColdRead(&read, result)),
             Arrival::Import(import, blocks) => {
                 self.process(node).services.imports.push_back(*import);
-                self.tell(node, Event::Import(&import, &blocks))
+                self.tell(node, Input::Import(&import, &blocks))
             }
             Arrival::Stop => self.step(node, Input::Stop),
             Arrival::IdentitiesStored => self.step(node, Input::PinsStored),
@@ -306,12 +306,12 @@ impl World<'_> {
             Arrival::Loaded(load, bytes) => {
                 self.marks.loads += 1;
                 let bytes = self.process(node).shard.place_read(load, bytes);
-                self.step(node, Input::Loaded { load, bytes })
+                self.step(node, Input::Loaded { load, read: ReadBuffer::of(bytes) })
             }
             Arrival::SpansRead(parts, load) => {
                 self.marks.loads += 1;
-                self.tell(node, Event::SpansRead(&[], &parts))?;
-                self.tell(node, Event::LoadSkipped(load))
+                self.tell(node, Input::SpansRead(&[], &parts))?;
+                self.tell(node, Input::LoadSkipped(load))
             }
         }
     }
@@ -351,11 +351,11 @@ impl World<'_> {
         let mut assembler = accepted.assembler.take().expect("one chunk at a time");
         assembler.push(chunk.bytes);
         let refused: Option<Refusal> = loop {
-            match assembler.next_any() {
-                Ok(Some(Received::V2(message))) => {
-                    self.tell(node, Event::Message(connection, &message))?;
+            match assembler.next() {
+                Ok(Some(Received::Extension(message))) => {
+                    self.tell(node, Input::Message(connection, &message))?;
                 }
-                Ok(Some(Received::V1(frame))) => {
+                Ok(Some(Received::Frame(frame))) => {
                     self.trace.mix(u64::from(frame.header.body_sum));
                     let text = format_args!("{} on connection {connection}", frame.kind());
                     self.trace.emit(trace::Lane::Node(node), "hears", text);

@@ -99,7 +99,7 @@ impl<'w> Scratch<'w> {
         let (head, groups) = (found.journal.head(), found.groups);
         let mut journal = Journal::open(found.journal);
         let opening = journal.next_store().expect("the opening flush");
-        assert!(opening.opens_life && journal.next_store().is_none());
+        assert!(opening.opens_generation && journal.next_store().is_none());
         let parts = parts(&[opening]);
         let before = std::mem::replace(&mut self.base, self.image.clone());
         for state in 0..1_u32 << parts.len() {

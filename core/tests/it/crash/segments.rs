@@ -20,7 +20,6 @@ use ringwood_core::log::block::BlockKind;
 use ringwood_core::log::footer::SegmentFooter;
 use ringwood_core::log::offline::ItemSeen;
 use ringwood_core::shard::Effect;
-use ringwood_core::topology::Level;
 
 use super::check::{check, recovered};
 use super::journal::flush_of;
@@ -177,8 +176,8 @@ fn journal_and_segments_form_one_chain_in_every_crash_state() {
 
 /// Runs two equally hot logs, neither of which has enough of a journal file to share it alone. Calls `visit`
 /// after each turn.
-fn run_hot_logs(seed: u64, level: Level, mut visit: impl FnMut(&mut Workload)) {
-    let mut workload = Workload::prepared(seed, |node| node.enable_links(60, level));
+fn run_hot_logs(seed: u64, mut visit: impl FnMut(&mut Workload)) {
+    let mut workload = Workload::prepared(seed, |node| node.setup.shared_percent_min = Some(60));
     for _ in 0..300 {
         for group in (1..=GROUPS).cycle().take(4) {
             workload.append(group);
@@ -204,7 +203,7 @@ fn logs_that_share_a_journal_file_survive_every_crash_state() {
         assert!(seed < 10 + wanted / 10, "too few links: {coverage:#?}");
         // Crash points follow a link for a few turns, to include its checkpoint and the file's release.
         let mut turns_left = 0_u32;
-        run_hot_logs(seed, Level::V5, |workload| {
+        run_hot_logs(seed, |workload| {
             let node = &workload.node;
             let is_linking = node.pending.iter().any(|it| node.share_of(it).is_some());
             turns_left = if is_linking { 4 } else { turns_left.saturating_sub(1) };
@@ -235,15 +234,4 @@ fn a_checkpoint_must_wait_for_the_table() {
     assert!(
         std::panic::catch_unwind(logs_that_share_a_journal_file_survive_every_crash_state).is_err()
     );
-}
-
-#[test]
-fn logs_share_a_journal_file_only_from_feature_level_5() {
-    for (level, expected) in [(Level::V4, false), (Level::V5, true)] {
-        let mut has_linked = false;
-        run_hot_logs(0, level, |Workload { node, .. }| {
-            has_linked |= node.pending.iter().any(|it| node.share_of(it).is_some());
-        });
-        assert_eq!(has_linked, expected, "{level:?}");
-    }
 }

@@ -49,11 +49,11 @@ fn golden_frames_are_written_byte_for_byte_and_read_back_the_same() {
         let golden = bytes_of(&golden(&name(&sample), &hex(&sample)));
         let mut assembler = Assembler::new(TagPolicy::Exact(tag()));
         assembler.push(golden.clone());
-        let frame = assembler.next().unwrap().expect("a golden file is a whole frame");
+        let frame = assembler.next_frame().unwrap().expect("a golden file is a whole frame");
         assert_eq!(frame.kind(), sample.kind);
         assert_eq!(frame.payload().contiguous(), sample.payload);
         assert_eq!(written_back(&frame), golden);
-        assert!(assembler.next().unwrap().is_none());
+        assert!(assembler.next_frame().unwrap().is_none());
     }
 }
 

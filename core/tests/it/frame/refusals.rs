@@ -26,7 +26,7 @@ fn assembler() -> Assembler<Vec<u8>> {
 fn refusal(bytes: &[u8]) -> Option<Refusal> {
     let mut assembler = assembler();
     assembler.push(bytes.to_vec());
-    let refusal = match assembler.next() {
+    let refusal = match assembler.next_frame() {
         Ok(Some(frame)) => frame.message().err(),
         Ok(None) => assembler.finish().err(),
         Err(refusal) => Some(refusal),
@@ -154,9 +154,9 @@ fn an_oversized_frame_is_refused_at_its_header() {
         let bytes = changed(*kind, 12, &(body_size_max(*kind) as u32 + 1).to_le_bytes());
         let mut assembler = assembler();
         assembler.push(bytes[..HEADER_SIZE - 1].to_vec());
-        assert!(assembler.next().unwrap().is_none());
+        assert!(assembler.next_frame().unwrap().is_none());
         assembler.push(bytes[HEADER_SIZE - 1..HEADER_SIZE].to_vec());
-        assert!(matches!(assembler.next(), Err(Refusal::BodyOversized { .. })), "{kind}");
+        assert!(matches!(assembler.next_frame(), Err(Refusal::BodyOversized { .. })), "{kind}");
         assert_eq!(assembler.held_size(), 0);
 
         let bytes = changed(*kind, 16, &(kind.payload_size_max() as u32 + 1).to_le_bytes());
@@ -174,7 +174,7 @@ fn a_misplaced_frame_is_refused_at_its_header() {
     assembler.set_gate(Gate::Hello);
     assembler.push(sample(Kind::Append).bytes[..HEADER_SIZE].to_vec());
     let early = Refusal::Misplaced { kind: Kind::Append, lane: None };
-    assert_eq!(assembler.next().err(), Some(early));
+    assert_eq!(assembler.next_frame().err(), Some(early));
     assert_eq!(early.reason(), RefusedReason::HelloMisplaced);
     assert_eq!(assembler.held_size(), 0, "the refused frame is buffered");
 
@@ -189,10 +189,10 @@ fn a_misplaced_frame_is_refused_at_its_header() {
         let mut assembler = self::assembler();
         assembler.push(tagged(tag(), &hello()));
         assembler.push(sample(kind).bytes[..HEADER_SIZE].to_vec());
-        assert!(assembler.next().unwrap().is_some(), "the gate is still open");
+        assert!(assembler.next_frame().unwrap().is_some(), "the gate is still open");
         assembler.set_gate(Gate::Lane(lane));
         let lane = Some(lane);
-        let refusal = assembler.next().err();
+        let refusal = assembler.next_frame().err();
         assert_eq!(refusal, Some(Refusal::Misplaced { kind, lane }));
         let reason = refusal.map(|refusal| refusal.reason());
         assert_eq!(reason, Some(RefusedReason::UnexpectedKind));
@@ -206,7 +206,7 @@ fn every_payload_size_up_to_two_alignments_reads_back() {
         assert!(sample.bytes.len().is_multiple_of(16));
         let mut assembler = assembler();
         assembler.push(sample.bytes);
-        assert_eq!(assembler.next().unwrap().unwrap().payload().contiguous(), filled(size));
+        assert_eq!(assembler.next_frame().unwrap().unwrap().payload().contiguous(), filled(size));
     }
 }
 
@@ -216,7 +216,7 @@ fn every_body_size_up_to_the_largest_reads_back() {
         let refused = Refused { detail: filled(size), reason: 1, cause: 0 };
         let mut assembler = assembler();
         assembler.push(frame(&refused, &[]).bytes);
-        let Ok(Message::Refused(body)) = assembler.next().unwrap().unwrap().message() else {
+        let Ok(Message::Refused(body)) = assembler.next_frame().unwrap().unwrap().message() else {
             panic!("not the frame that was sent");
         };
         assert_eq!(Refused::owned(body), Ok(refused));
@@ -241,14 +241,14 @@ fn a_refused_stream_yields_no_frames_and_releases_all_buffers() {
     let mut bad = good.clone();
     bad[HEADER_SIZE] ^= 1;
     assembler.push([&good[..], &bad[..], &good[..]].concat());
-    assert!(assembler.next().unwrap().is_some());
-    assert!(matches!(assembler.next(), Err(Refusal::BodySum { .. })));
+    assert!(assembler.next_frame().unwrap().is_some());
+    assert!(matches!(assembler.next_frame(), Err(Refusal::BodySum { .. })));
     assert!(assembler.is_dead());
     for _ in 0..3 {
-        assert!(assembler.next().unwrap().is_none());
+        assert!(assembler.next_frame().unwrap().is_none());
         assembler.push(good.clone());
     }
-    assert!(assembler.next().unwrap().is_none());
+    assert!(assembler.next_frame().unwrap().is_none());
     assert_eq!(assembler.finish(), Ok(()));
     assert_eq!(assembler.take_released().count(), 4);
     assert_eq!(assembler.held_size(), 0);
@@ -265,7 +265,7 @@ fn passes(policy: TagPolicy, frames: &[Vec<u8>]) -> bool {
     let mut assembler = Assembler::new(policy);
     for frame in frames {
         assembler.push(frame.clone());
-        match assembler.next() {
+        match assembler.next_frame() {
             Ok(frame) => assert!(frame.is_some()),
             Err(Refusal::WrongCluster { .. }) => return false,
             Err(refusal) => panic!("{refusal}"),
@@ -307,7 +307,7 @@ fn the_assembler_does_not_verify_payload_checksums() {
     bytes[at] ^= 1;
     let mut assembler = assembler();
     assembler.push(bytes);
-    let frame = assembler.next().unwrap().unwrap();
+    let frame = assembler.next_frame().unwrap().unwrap();
     assert_eq!(frame.header.payload_sum, crc32c(&append.payload));
     assert_ne!(frame.payload().sum(), frame.header.payload_sum);
 }

@@ -23,7 +23,7 @@ fn assembler() -> Assembler<Bytes> {
 
 /// Appends all complete frames to `seen`, and returns the number of released buffers.
 fn drain(assembler: &mut Assembler<Bytes>, seen: &mut Vec<Seen>) -> Result<usize, Refusal> {
-    while let Some(frame) = assembler.next()? {
+    while let Some(frame) = assembler.next_frame()? {
         let message = format!("{:?}", frame.message()?);
         let payload: Vec<u8> = frame.payload().chunks().flatten().copied().collect();
         assert_eq!(payload, *frame.payload().contiguous());
@@ -112,7 +112,7 @@ fn a_partial_frame_with_a_corrupt_body_is_not_returned() {
     bytes[HEADER_SIZE] ^= 1;
     let mut assembler = assembler();
     assembler.push(Bytes::from(bytes).slice(..HEADER_SIZE + 64));
-    assert!(assembler.next().unwrap().is_none());
+    assert!(assembler.next_frame().unwrap().is_none());
     assert!(assembler.cut().is_none());
 }
 
@@ -136,7 +136,7 @@ fn a_body_is_read_in_place_if_aligned_and_copied_otherwise() {
         let chunk = shifted(&sample.bytes, shift);
         let mut assembler = assembler();
         assembler.push(chunk.clone());
-        let frame = assembler.next().unwrap().unwrap();
+        let frame = assembler.next_frame().unwrap().unwrap();
         let Ok(ringwood_core::frame::message::Message::TimeoutNow(body)) = frame.message() else {
             panic!("not the frame that was sent");
         };
@@ -159,16 +159,16 @@ fn a_payload_stays_in_the_chunks_it_arrived_in() {
         .map(|at| stream.slice(at..stream.len().min(at + (128 << 10))))
         .collect();
     for part in &parts {
-        assert!(assembler.next().unwrap().is_none());
+        assert!(assembler.next_frame().unwrap().is_none());
         assembler.push(part.clone());
     }
     assert_eq!(assembler.take_released().count(), 0);
-    let frame = assembler.next().unwrap().unwrap();
+    let frame = assembler.next_frame().unwrap().unwrap();
     assert_eq!(frame.payload().chunks().count(), parts.len());
     for (chunk, part) in frame.payload().chunks().zip(&parts) {
         assert!(part.as_ptr_range().contains(&chunk.as_ptr()), "a payload was copied");
     }
-    assert!(assembler.next().unwrap().is_none());
+    assert!(assembler.next_frame().unwrap().is_none());
     assert_eq!(assembler.take_released().count(), parts.len());
 }
 
@@ -194,7 +194,7 @@ fn a_held_back_frame_is_returned_again() {
     let (mut assembler, mut seen) = (assembler(), Vec::new());
     assembler.push(stream.slice(..200));
     for _ in 0..3 {
-        assert_eq!(assembler.next().unwrap().unwrap().kind(), Kind::Hello);
+        assert_eq!(assembler.next_frame().unwrap().unwrap().kind(), Kind::Hello);
         assembler.hold_back();
     }
     assembler.push(stream.slice(200..));
@@ -202,7 +202,7 @@ fn a_held_back_frame_is_returned_again() {
     drain(&mut assembler, &mut seen).unwrap();
     assert_eq!(seen, seen_in([stream]).unwrap());
     assembler.hold_back();
-    assert!(assembler.next().unwrap().is_none(), "a consumed frame was returned again");
+    assert!(assembler.next_frame().unwrap().is_none(), "a consumed frame was returned again");
 }
 
 #[test]
@@ -212,11 +212,11 @@ fn a_chunk_is_released_only_after_its_last_frame() {
     assembler.push(Bytes::from([&one[..], &one[..], &one[..10]].concat()));
     assembler.push(Bytes::from(one[10..].to_vec()));
     for frames_before in [0, 0, 1] {
-        assert!(assembler.next().unwrap().is_some());
+        assert!(assembler.next_frame().unwrap().is_some());
         let released = assembler.take_released().count();
         assert_eq!(released, 0, "after {frames_before}");
     }
-    assert!(assembler.next().unwrap().is_none());
+    assert!(assembler.next_frame().unwrap().is_none());
     assert_eq!(assembler.take_released().count(), 2);
 }
 

@@ -1,18 +1,18 @@
 //! Recovery of a journal that lost durable data. Everything else must be recovered, and each loss
-//! is reported either as an exact gap (`Hole`) or as a possible loss (`Doubt`).
+//! is reported either as an exact gap (`Hole`) or as a possible loss (`PossibleLoss`).
 
 use ringwood_core::id::{GroupId, Index, Lsn};
 use ringwood_core::log::block::blocks;
 use ringwood_core::log::persist::PersistRecord;
 use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, Finding, Recovered, recover, recover_recorded};
-use ringwood_core::log::{Doubt, Entry, HardState, Journal, Place};
+use ringwood_core::log::{Entry, HardState, Journal, Place, PossibleLoss};
 
 use crate::log::disk::{Rng, recover_image};
 use crate::log::node::{GROUP, Node, RING, voted};
 use crate::log::reappearing_data::recover_without;
 
-const HOLES: Doubt = Doubt { log: false, vote: false, holes: true };
+const HOLES: PossibleLoss = PossibleLoss { log: false, vote: false, holes: true };
 
 /// Writes `count` blocks in one run and makes it durable.
 fn put_run(node: &mut Node, count: usize) {
@@ -66,7 +66,7 @@ fn a_corrupt_payload_leaves_a_gap_of_exactly_one_block() {
         let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
         assert_eq!(holes(&recovered), [gap(&entries, lost as u64, lost as u64)]);
-        assert_eq!(group.doubt, HOLES);
+        assert_eq!(group.possible_loss, HOLES);
         assert_eq!(group.tail.last_index(), Index(lost as u64 - 1));
         let pieces = group.pieces.as_ref().expect("a gap");
         for (position, entry) in entries.iter().enumerate() {
@@ -86,7 +86,7 @@ fn chained_blocks_after_a_corrupt_header_are_recovered() {
     image[0][at(&entries[2])..][..8].fill(0xEE);
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 3, 3)]);
-    assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
+    assert_eq!(recovered.groups[&GROUP].possible_loss, HOLES);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_lost_flush_between_others_leaves_a_gap_with_a_known_end() {
     let to = entries[4].place.lsn;
     assert_eq!(recovered.findings, [Finding::Gap { from: lsn, to }]);
     // The next flush's summary shows that the lost one held no vote.
-    assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
+    assert_eq!(recovered.groups[&GROUP].possible_loss, HOLES);
     assert_eq!(recovered.journal.head(), node.disk.recover().expect("valid").journal.head());
 }
 
@@ -123,10 +123,10 @@ fn a_lost_flush_affects_only_its_own_contents() {
     for _ in 0..2 {
         let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        assert_eq!((group.doubt, group.hard), (HOLES, hard));
+        assert_eq!((group.possible_loss, group.hard), (HOLES, hard));
         assert_eq!(holes(&recovered), [gap(&entries, 2, 3)]);
-        assert_eq!(recovered.groups[&other].doubt, Doubt::default());
-        assert_eq!(recovered.doubt, Doubt::default());
+        assert_eq!(recovered.groups[&other].possible_loss, PossibleLoss::default());
+        assert_eq!(recovered.possible_loss, PossibleLoss::default());
         // Write the opening flush. The next recovery must give the same result.
         node.disk.visible.clone_from(&image);
         let mut again = Node::unopened(node.disk);
@@ -147,8 +147,8 @@ fn two_lost_flushes_leave_the_log_end_unsure() {
     }
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let doubt = Doubt { log: true, vote: false, holes: false };
-    assert_eq!((group.doubt, group.hard), (doubt, hard));
+    let possible_loss = PossibleLoss { log: true, vote: false, holes: false };
+    assert_eq!((group.possible_loss, group.hard), (possible_loss, hard));
     assert_eq!(group.tail.last_index(), Index(1));
     assert!(group.pieces.is_none());
     // The opening flush stores the possible loss, so later recoveries report it too.
@@ -164,8 +164,8 @@ fn two_lost_flushes_leave_the_log_end_unsure() {
         .copy_from_slice(&bytes);
     disk.visible = image;
     let recovered = disk.recover().expect("the journal recovers");
-    assert_eq!(recovered.groups[&GROUP].doubt, doubt);
-    assert_eq!(Journal::open(recovered.journal).doubt(GROUP), doubt);
+    assert_eq!(recovered.groups[&GROUP].possible_loss, possible_loss);
+    assert_eq!(Journal::open(recovered.journal).possible_loss(GROUP), possible_loss);
 }
 
 #[test]
@@ -230,8 +230,8 @@ fn overwriting_a_gap_leaves_the_log_end_unsure() {
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     assert_eq!((group.tail.last_index(), holes(&recovered)), (Index(2), vec![]));
-    let doubt = Doubt { log: true, vote: false, holes: false };
-    assert_eq!(group.doubt, doubt);
+    let possible_loss = PossibleLoss { log: true, vote: false, holes: false };
+    assert_eq!(group.possible_loss, possible_loss);
 }
 
 #[test]
@@ -246,9 +246,9 @@ fn an_unreadable_sector_is_treated_as_local_damage() {
     // become unsure, and the head skips the sector instead of overwriting it.
     let end = node.journal.durable();
     let recovered = recover_without(&node.disk, &[end.0]).expect("the journal recovers");
-    let doubt = Doubt { log: true, vote: true, holes: false };
-    assert_eq!(recovered.groups[&GROUP].doubt, doubt);
-    assert_eq!(recovered.doubt, doubt);
+    let possible_loss = PossibleLoss { log: true, vote: true, holes: false };
+    assert_eq!(recovered.groups[&GROUP].possible_loss, possible_loss);
+    assert_eq!(recovered.possible_loss, possible_loss);
     assert_eq!(recovered.journal.head(), Lsn(end.0 + 4096));
 }
 
@@ -273,7 +273,7 @@ fn recovery_terminates_when_reads_start_failing_midway() {
         match recover(&node.disk.identity, &mut read) {
             Ok(recovered) => {
                 checked += 1;
-                assert!(recovered.groups[&GROUP].doubt.lacks_blocks());
+                assert!(recovered.groups[&GROUP].possible_loss.lacks_blocks());
             }
             Err(_) => refused += 1,
         }
@@ -308,22 +308,22 @@ fn the_durable_lsn_marker_reveals_a_lost_last_flush() {
         image[0][byte] ^= 1;
         // Without the marker, the damage looks like a torn write that was never acknowledged.
         let recovered = recover_with(&node, &image, Lsn(0));
-        assert_eq!(recovered.groups[&GROUP].doubt, Doubt::default());
+        assert_eq!(recovered.groups[&GROUP].possible_loss, PossibleLoss::default());
         assert_eq!(recovered.journal.head(), last);
         // A marker from before the last flush adds no information.
         let recovered = recover_with(&node, &image, last);
-        assert_eq!(recovered.groups[&GROUP].doubt, Doubt::default());
+        assert_eq!(recovered.groups[&GROUP].possible_loss, PossibleLoss::default());
         let recovered = recover_with(&node, &image, end);
         let group = &recovered.groups[&GROUP];
-        assert!(group.doubt.lacks_blocks(), "byte {byte}");
-        assert_eq!(group.doubt.vote, !is_payload, "byte {byte}");
+        assert!(group.possible_loss.lacks_blocks(), "byte {byte}");
+        assert_eq!(group.possible_loss.vote, !is_payload, "byte {byte}");
         // The damaged flush is not overwritten, so that the next recovery finds it too.
         assert_eq!(recovered.journal.head(), end, "byte {byte}");
         let tail = Index(if is_payload { 3 } else { 2 });
         assert_eq!(group.tail.last_index(), tail);
         // A real node's marker also summarises the last flush, which makes the gap exact.
         let recovered = recover_recorded_with(&node, &image, &node.journal.persist_record());
-        assert_eq!(recovered.groups[&GROUP].doubt, HOLES, "byte {byte}");
+        assert_eq!(recovered.groups[&GROUP].possible_loss, HOLES, "byte {byte}");
         assert_eq!(holes(&recovered), [gap(&entries, tail.0 + 1, 4)]);
         assert_eq!(recovered.journal.head(), end, "byte {byte}");
     }
@@ -358,9 +358,9 @@ fn a_lost_flush_at_the_end_of_a_file_is_reported_at_every_start() {
     let (node, first) = begin(node, &record);
     let second = node.disk.recover().expect("the journal recovers");
     for recovered in [&first, &second] {
-        assert_eq!(recovered.groups[&GROUP].doubt, HOLES);
+        assert_eq!(recovered.groups[&GROUP].possible_loss, HOLES);
         assert_eq!(holes(recovered), [gap(&entries, last, last)]);
-        assert_eq!(recovered.doubt, Doubt::default());
+        assert_eq!(recovered.possible_loss, PossibleLoss::default());
     }
     assert_eq!(RING.file_of(second.opened), 1);
 }
@@ -381,7 +381,7 @@ fn crash_leftovers_stay_discarded_when_the_opening_flush_is_lost() {
         let (next, found) = begin(node, &record);
         assert_eq!(found.journal.head(), record.durable_through);
         let group = &found.groups[&GROUP];
-        assert_eq!((group.doubt, group.pieces.is_some()), (Doubt::default(), false));
+        assert_eq!((group.possible_loss, group.pieces.is_some()), (PossibleLoss::default(), false));
         assert_eq!(group.tail.last_sum(), entries[0].sum);
         record = next.journal.persist_record();
         node = next;
@@ -396,12 +396,12 @@ fn the_durable_lsn_marker_reveals_a_wiped_journal() {
         file.fill(0);
     }
     let recovered = recover_with(&node, &node.disk.visible, end);
-    let doubt = Doubt { log: true, vote: true, holes: false };
-    assert_eq!((recovered.doubt, recovered.groups.len()), (doubt, 0));
+    let possible_loss = PossibleLoss { log: true, vote: true, holes: false };
+    assert_eq!((recovered.possible_loss, recovered.groups.len()), (possible_loss, 0));
     assert_eq!(recovered.journal.head(), end);
     // Without a marker, an all-zero journal belongs to a new node.
     let fresh = recover_with(&node, &node.disk.visible, Lsn(0));
-    assert_eq!((fresh.doubt, fresh.findings.len()), (Doubt::default(), 0));
+    assert_eq!((fresh.possible_loss, fresh.findings.len()), (PossibleLoss::default(), 0));
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn a_marker_far_past_the_end_yields_one_gap_per_file() {
     let gaps = gaps.filter(|finding| matches!(finding, Finding::Gap { .. }));
     assert_eq!(gaps.count(), 2);
     assert_eq!(recovered.journal.head(), recorded);
-    assert!(recovered.groups[&GROUP].doubt.log);
+    assert!(recovered.groups[&GROUP].possible_loss.log);
 }
 
 #[test]
@@ -455,7 +455,7 @@ fn state_lost_at_the_start_of_a_file_is_recovered_from_the_previous_file() {
 /// flush.
 #[test]
 fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
-    let (mut healthy, mut holed, mut doubting) = (0, 0, 0);
+    let (mut healthy, mut holed, mut unsure) = (0, 0, 0);
     for seed in 0..400 {
         let mut rng = Rng::new(seed);
         let mut node = Node::new();
@@ -487,7 +487,7 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
         for round in 0..2 {
             let recovered = disk.recover().expect("the journal recovers");
             let Some(group) = recovered.groups.get(&GROUP) else {
-                assert!(recovered.doubt.log && recovered.doubt.vote, "seed {seed}");
+                assert!(recovered.possible_loss.log && recovered.possible_loss.vote, "seed {seed}");
                 break;
             };
             for (index, entry) in group.tail.entries() {
@@ -495,16 +495,16 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             }
             let is_whole = group.tail.last_index().0 == entries.len() as u64;
             let has_gap = group.pieces.is_some();
-            assert_eq!(has_gap, group.doubt.holes, "seed {seed}");
-            assert!(is_whole || has_gap || group.doubt.log, "seed {seed}, round {round}");
+            assert_eq!(has_gap, group.possible_loss.holes, "seed {seed}");
+            assert!(is_whole || has_gap || group.possible_loss.log, "seed {seed}, round {round}");
             let has_vote = group.hard == intact.groups[&GROUP].hard;
-            assert!(has_vote || group.doubt.vote, "seed {seed}, round {round}");
+            assert!(has_vote || group.possible_loss.vote, "seed {seed}, round {round}");
             for gap in holes(&recovered) {
                 assert_eq!(gap.sum, entries[gap.last.0 as usize - 1].sum, "seed {seed}");
             }
-            healthy += u32::from(is_whole && !group.doubt.is_any());
+            healthy += u32::from(is_whole && !group.possible_loss.is_any());
             holed += u32::from(has_gap);
-            doubting += u32::from(group.doubt.is_any());
+            unsure += u32::from(group.possible_loss.is_any());
             let mut journal = Journal::open(recovered.journal);
             while let Some(store) = journal.next_store() {
                 let bytes = store.runs.concat();
@@ -514,5 +514,5 @@ fn every_loss_is_reported_as_a_gap_or_a_possible_loss() {
             }
         }
     }
-    assert!(healthy > 20 && holed > 100 && doubting > 50, "{healthy} {holed} {doubting}");
+    assert!(healthy > 20 && holed > 100 && unsure > 50, "{healthy} {holed} {unsure}");
 }

@@ -50,7 +50,7 @@ impl Disk {
 
     /// Starts a write. As `Store` requires, all files are synced before an opening flush.
     pub(crate) fn submit(&mut self, store: Store) {
-        if store.opens_life {
+        if store.opens_generation {
             self.stable.clone_from(&self.visible);
         }
         self.flying.push(store);

@@ -15,12 +15,12 @@ fn no_write_starts_before_the_opening_flush_is_durable() {
     assert!(!node.journal.is_open());
     node.put(10).expect("the journal has room");
     let opening = node.journal.next_store().expect("the opening flush");
-    assert!(opening.opens_life && opening.runs.len() == 1);
+    assert!(opening.opens_generation && opening.runs.len() == 1);
     assert!(node.journal.next_store().is_none());
     assert!(node.journal.stored(opening.write) > Lsn(0));
     assert!(node.journal.is_open());
     let next = node.journal.next_store().expect("the block");
-    assert!(!next.opens_life);
+    assert!(!next.opens_generation);
 }
 
 #[test]

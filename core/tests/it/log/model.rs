@@ -410,9 +410,9 @@ impl World {
             };
             self.live.insert(id, live);
         }
-        let life = recovered.journal.life();
+        let generation = recovered.journal.generation();
         self.journal = Journal::open(recovered.journal);
-        assert!(self.journal.life() > life);
+        assert!(self.journal.generation() > generation);
     }
 
     /// Whether block `index` in the run at `lsn` replaced an earlier block, truncating the log.
@@ -433,11 +433,14 @@ impl World {
         let models = self.model_at(head);
         for (id, model) in models {
             let Some(group) = recovered.groups.get(&id) else {
-                let doubt = recovered.doubt;
-                assert!(doubt.log && doubt.vote, "the loss of group {id} was not detected");
+                let possible_loss = recovered.possible_loss;
+                assert!(
+                    possible_loss.log && possible_loss.vote,
+                    "the loss of group {id} was not detected"
+                );
                 continue;
             };
-            assert!(group.hard == model.hard || group.doubt.vote, "{id}");
+            assert!(group.hard == model.hard || group.possible_loss.vote, "{id}");
             let last = model.blocks.keys().next_back().copied();
             let last = last.unwrap_or(model.base().index);
             let is_whole = group.tail.last_index() == last
@@ -447,7 +450,7 @@ impl World {
                         Block::check(bytes).expect("a valid block").header().sum == entry.sum
                     })
                 });
-            assert!(is_whole || group.doubt.lacks_blocks(), "{id}");
+            assert!(is_whole || group.possible_loss.lacks_blocks(), "{id}");
         }
     }
 
@@ -525,11 +528,11 @@ fn a_crash_in_the_opening_flush_changes_nothing() {
         for _ in 0..10 {
             // Only the opening flush is submitted, and the crash may tear it.
             let store = world.journal.next_store().expect("the opening flush");
-            assert!(store.opens_life && world.journal.next_store().is_none());
+            assert!(store.opens_generation && world.journal.next_store().is_none());
             world.disk.submit(store);
             world.crash();
             let again = world.disk.recover().expect("the journal recovers");
-            assert!(again.journal.life() >= found.journal.life());
+            assert!(again.journal.generation() >= found.journal.generation());
             for (id, group) in &found.groups {
                 let again = &again.groups[id];
                 assert_eq!((group.hard, &group.tail), (again.hard, &again.tail));

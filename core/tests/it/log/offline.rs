@@ -88,9 +88,9 @@ fn a_journal_is_parsed_flush_by_flush() {
         for item in &flush.items {
             match item.item.as_ref().expect("valid") {
                 ItemSeen::Block(header) => blocks.push(header.index.0),
-                ItemSeen::HardState { group, hard, doubt } => {
+                ItemSeen::HardState { group, hard, possible_loss } => {
                     assert_eq!((*group, hard.vote), (GROUP, Some(NodeId(2))));
-                    assert!(!doubt.is_any(), "an intact journal reports a loss");
+                    assert!(!possible_loss.is_any(), "an intact journal reports a loss");
                     votes += 1;
                 }
                 ItemSeen::Checkpoint(checkpoint) => {

@@ -7,7 +7,7 @@ use ringwood_core::limits::{PRODUCER_COUNT_MAX, PRODUCER_WINDOW, SECTOR_SIZE};
 use ringwood_core::log::block::AppendHeader;
 use ringwood_core::log::producers::{ProducerTable, Producers};
 use ringwood_core::log::recovery::{DiskFault, GroupRecovered, Recovered, RecoveryError, recover};
-use ringwood_core::log::{Doubt, HardState, Journal};
+use ringwood_core::log::{HardState, Journal, PossibleLoss};
 
 use crate::log::damage::at;
 use crate::log::disk::Disk;
@@ -49,7 +49,7 @@ fn sectors(from: Lsn, to: Lsn) -> Vec<u64> {
 
 /// Clears the group's possible-loss flags, as a replica does once its peers have replied.
 fn be_sure(node: &mut Node, hard: HardState) {
-    node.journal.set_doubt(GROUP, Doubt::default());
+    node.journal.set_possible_loss(GROUP, PossibleLoss::default());
     node.put_hard_state(GROUP, hard);
     node.flush();
 }
@@ -75,14 +75,14 @@ fn put_checkpoint(node: &mut Node) -> Lsn {
 }
 
 /// A group's recovered state without block locations, for comparisons.
-fn summary(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, Doubt, bool) {
+fn summary(group: &GroupRecovered) -> (Option<Index>, Index, u32, HardState, PossibleLoss, bool) {
     let checkpoint = group.checkpoint.as_ref();
     (
         checkpoint.map(|checkpoint| checkpoint.index),
         group.tail.last_index(),
         group.tail.last_sum(),
         group.hard,
-        group.doubt,
+        group.possible_loss,
         group.pieces.is_some(),
     )
 }
@@ -101,14 +101,14 @@ fn a_checkpoint_that_reappears_stays_lost() {
     let (mut node, found) = begin_without(node.disk, &[lost.0]);
     assert_eq!(summary(&found).0, Some(Index(5)));
     assert_eq!(found.tail.last_index(), Index(13));
-    assert_eq!(found.doubt, Doubt::default(), "the sector held no other state");
+    assert_eq!(found.possible_loss, PossibleLoss::default(), "the sector held no other state");
     let again = group_of(&node);
     assert_eq!(summary(&again), summary(&found), "opening the journal changed the recovered state");
     be_sure(&mut node, hard);
     let sure = group_of(&node);
     assert_eq!(summary(&sure).0, Some(Index(5)));
     assert_eq!(sure.tail.last_index(), Index(13));
-    assert_eq!(sure.doubt, Doubt::default());
+    assert_eq!(sure.possible_loss, PossibleLoss::default());
     // Later generations agree, even one that cannot read a different sector.
     put_blocks(&mut node, 1);
     let mut node = node.restart();
@@ -116,7 +116,7 @@ fn a_checkpoint_that_reappears_stays_lost() {
     let other = node.tail.entry(Index(13)).expect("above the checkpoint");
     let other = other.place.lsn;
     let (mut node, found) = begin_without(node.disk, &[other.0]);
-    assert!(found.doubt.holes && found.pieces.is_some());
+    assert!(found.possible_loss.holes && found.pieces.is_some());
     be_sure(&mut node, hard);
     let last = group_of(&node);
     assert_eq!(summary(&last).0, Some(Index(5)));
@@ -180,15 +180,15 @@ fn a_vote_that_reappears_stays_lost() {
         put_blocks(&mut node, 2);
         let (mut node, found) = begin_without(node.disk, &sectors(from, to));
         assert_eq!(found.hard, before);
-        assert!(found.doubt.vote);
+        assert!(found.possible_loss.vote);
         if settles {
             let hard = voted(10, 3);
             be_sure(&mut node, hard);
             let sure = group_of(&node);
-            assert_eq!((sure.hard, sure.doubt), (hard, Doubt::default()));
+            assert_eq!((sure.hard, sure.possible_loss), (hard, PossibleLoss::default()));
         }
         let again = group_of(&node);
-        assert_eq!(again.doubt.vote, !settles);
+        assert_eq!(again.possible_loss.vote, !settles);
         assert_eq!(again.hard.term, if settles { Term(10) } else { Term(6) });
     }
 }
@@ -211,7 +211,7 @@ fn a_first_checkpoint_that_reappears_stays_lost() {
         assert!(group.tail.entry(Index(1)).is_some());
         be_sure(&mut node, hard);
     }
-    assert_eq!(group_of(&node).doubt, Doubt::default());
+    assert_eq!(group_of(&node).possible_loss, PossibleLoss::default());
 }
 
 /// Recovery salvages some items from a flush with an unreadable sector. Once the whole flush is
@@ -232,14 +232,14 @@ fn only_blocks_are_taken_from_a_salvaged_flush_that_reappears() {
     node.flush();
     put_blocks(&mut node, 2);
     let (mut node, found) = begin_without(node.disk, &[from.0 + 4096]);
-    assert!(found.checkpoint.is_none() && found.doubt.holes);
+    assert!(found.checkpoint.is_none() && found.possible_loss.holes);
     let pieces = found.pieces.expect("the block of that sector is missing");
     assert!(pieces.entry(Index(5)).is_some() && pieces.entry(Index(6)).is_none());
     be_sure(&mut node, hard);
     let group = group_of(&node);
     assert!(group.checkpoint.is_none());
     assert_eq!(group.tail.last_index(), Index(9));
-    assert!(!group.doubt.vote, "the vote should be sure");
+    assert!(!group.possible_loss.vote, "the vote should be sure");
 }
 
 /// The next generation opens in the middle of a last flush whose first sector is unreadable.
@@ -251,7 +251,7 @@ fn a_last_flush_that_reappears_does_not_hide_the_next_generation() {
     put_blocks(&mut node, 2);
     let last = node.put_durably(9_000).place.lsn;
     let (mut node, found) = begin_without(node.disk, &[last.0]);
-    assert!(found.doubt.log && found.doubt.vote);
+    assert!(found.possible_loss.log && found.possible_loss.vote);
     assert_eq!(found.tail.last_index(), Index(2));
     let again = node.disk.recover().expect("the journal recovers");
     assert_eq!(again.opened, Lsn(last.0 + 4096));
@@ -259,7 +259,7 @@ fn a_last_flush_that_reappears_does_not_hide_the_next_generation() {
     be_sure(&mut node, hard);
     put_blocks(&mut node, 1);
     let group = group_of(&node);
-    assert_eq!(group.doubt, Doubt::default());
+    assert_eq!(group.possible_loss, PossibleLoss::default());
     assert_eq!(group.tail.last_index(), Index(3));
 }
 
@@ -274,11 +274,11 @@ fn an_old_flush_that_reappears_after_a_new_generation_is_ignored() {
     let later = node.put_durably(700).place.lsn;
     node.disk.visible[0][at(&lost) - 64..][..64].fill(0);
     let (mut node, found) = begin_without(node.disk, &[later.0]);
-    assert!(found.doubt.log && found.doubt.vote);
+    assert!(found.possible_loss.log && found.possible_loss.vote);
     be_sure(&mut node, hard);
     let end = node.journal.durable();
     assert!(end < later, "the old flush is still part of the journal");
     let again = node.disk.recover().expect("the journal recovers");
-    assert_eq!(again.groups[&GROUP].doubt, Doubt::default());
+    assert_eq!(again.groups[&GROUP].possible_loss, PossibleLoss::default());
     assert_eq!(again.journal.head(), end);
 }

@@ -5,7 +5,7 @@ use ringwood_core::frame::sum::crc32c;
 use ringwood_core::id::{Index, Lsn};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::recovery::{DiskFault, Finding, RecoveryError, recover};
-use ringwood_core::log::{Doubt, HardState, Journal};
+use ringwood_core::log::{HardState, Journal, PossibleLoss};
 
 use crate::log::disk::{Rng, recover_image};
 use crate::log::node::{GROUP, Node, RING, voted};
@@ -15,7 +15,7 @@ fn a_generation_number_seen_on_disk_is_not_reused() {
     let mut node = Node::new();
     node.put_durably(10);
     let node = Node::unopened(node.disk);
-    let life = node.journal.life();
+    let generation = node.journal.generation();
     let mut journal = node.journal;
     let opening = journal.next_store().expect("the opening flush");
     // Only the opening flush's header is intact on disk; the rest is corrupt.
@@ -25,8 +25,8 @@ fn a_generation_number_seen_on_disk_is_not_reused() {
     image[opening.slot as usize][from + 4095] ^= 1;
     let recovered =
         recover_image(&node.disk.identity, &image).expect("the lost write was not durable");
-    assert_eq!(recovered.journal.life(), life);
-    assert_eq!(Journal::open(recovered.journal).life(), life + 1);
+    assert_eq!(recovered.journal.generation(), generation);
+    assert_eq!(Journal::open(recovered.journal).generation(), generation + 1);
 }
 
 #[test]
@@ -56,8 +56,8 @@ fn a_vote_survives_the_loss_of_either_copy() {
     image[slot as usize][position as usize..position as usize + 8192].fill(0xFF);
     let recovered = recover_image(&node.disk.identity, &image).expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    let doubt = Doubt { log: false, vote: true, holes: false };
-    assert_eq!((group.doubt, group.tail.last_index()), (doubt, Index(1)));
+    let possible_loss = PossibleLoss { log: false, vote: true, holes: false };
+    assert_eq!((group.possible_loss, group.tail.last_index()), (possible_loss, Index(1)));
     assert!(group.pieces.is_none());
     let to = Lsn(lsn.0 + 8192);
     assert_eq!(recovered.findings, [Finding::Gap { from: lsn, to }]);
@@ -167,15 +167,15 @@ fn a_flush_of_an_older_generation_never_continues_a_newer_one() {
     let head = |image: &[Vec<u8>]| {
         let recovered =
             recover_image(&node.disk.identity, image).expect("the lost write was not durable");
-        assert_eq!(recovered.journal.life(), 2);
+        assert_eq!(recovered.journal.generation(), 2);
         recovered.journal.head()
     };
     assert_eq!(head(&image), leftover);
     // Even if R is chained to the opening flush by checksum, its older generation rules it out.
     let sum: [u8; 4] = image[0][lost.0 as usize + 4..][..4].try_into().expect("four bytes");
-    let named = |life: u64, sum: [u8; 4], flags: u8| {
+    let named = |generation: u64, sum: [u8; 4], flags: u8| {
         let mut image = image.clone();
-        image[0][at + 8..at + 16].copy_from_slice(&life.to_le_bytes());
+        image[0][at + 8..at + 16].copy_from_slice(&generation.to_le_bytes());
         image[0][at + 44..at + 48].copy_from_slice(&sum);
         image[0][at + 63] = flags;
         restamp(&mut image[0][at..at + 64]);

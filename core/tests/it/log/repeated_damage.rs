@@ -6,7 +6,7 @@ use ringwood_core::id::{Index, Lsn, Term};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::pieces::Hole;
 use ringwood_core::log::recovery::{DiskFault, recover};
-use ringwood_core::log::{Doubt, Entry};
+use ringwood_core::log::{Entry, PossibleLoss};
 
 use crate::log::damage::{at, begin, gap, holes, node, put_vote};
 use crate::log::node::{GROUP, Node, RING};
@@ -26,7 +26,7 @@ fn a_second_gap_does_not_hide_that_the_first_was_overwritten() {
     let group = &recovered.groups[&GROUP];
     let gap = Hole { first: Index(2), last: Index(2), sum: again[0].sum };
     assert_eq!(holes(&recovered), [gap]);
-    assert!(group.doubt.log && group.doubt.holes, "{:?}", group.doubt);
+    assert!(group.possible_loss.log && group.possible_loss.holes, "{:?}", group.possible_loss);
 }
 
 /// The last flush did not fit in the first file and went to the next, where it is unreadable. An
@@ -55,7 +55,7 @@ fn an_unreadable_last_flush_is_detected_in_the_next_file() {
         };
         let recovered = recover(&node.disk.identity, &mut read).expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        (group.hard == hard, group.doubt.vote)
+        (group.hard == hard, group.possible_loss.vote)
     };
     assert_eq!(recover_without(None), (true, false));
     assert_eq!(recover_without(Some(1)), (false, true));
@@ -69,7 +69,7 @@ fn filled() -> (Node, Vec<Entry>) {
     let bytes = node.disk.visible[0][lost..][..entries[1].size as usize].to_vec();
     node.disk.visible[0][lost + 300] ^= 1;
     let mut node = node.restart();
-    assert!(node.journal.doubt(GROUP).holes);
+    assert!(node.journal.possible_loss(GROUP).holes);
     let block = Block::check(&bytes).expect("a valid block");
     node.journal.carry_block(&block).expect("the journal has room");
     node.flush();
@@ -85,7 +85,7 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     for _ in 0..2 {
         let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        assert!(group.doubt.log && !group.doubt.holes, "{:?}", group.doubt);
+        assert!(group.possible_loss.log && !group.possible_loss.holes, "{:?}", group.possible_loss);
         assert_eq!((group.tail.last_index(), holes(&recovered)), (Index(5), vec![]));
         assert_eq!(group.tail.last_sum(), entries[4].sum);
         node = node.restart();
@@ -97,7 +97,7 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     node.put_durably(900);
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    assert!(group.doubt.log && group.tail.last_index() == Index(2));
+    assert!(group.possible_loss.log && group.tail.last_index() == Index(2));
     // Lose the copy too, which reopens the gap. Then a leader overwrites the gap.
     let (mut node, entries) = filled();
     let copied = |node: &Node| {
@@ -108,13 +108,13 @@ fn a_filled_gap_leaves_the_log_end_unsure_until_the_repair_is_recorded() {
     let lost = copied(&node);
     node.disk.visible[0][lost + 300] ^= 1;
     let mut node = node.restart();
-    assert!(node.journal.doubt(GROUP).holes);
+    assert!(node.journal.possible_loss(GROUP).holes);
     node.put_durably(900);
     // The corrupt copy becomes valid again.
     node.disk.visible[0][lost + 300] ^= 1;
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
-    assert!(group.doubt.log, "{:?}", group.doubt);
+    assert!(group.possible_loss.log, "{:?}", group.possible_loss);
     assert_ne!(group.tail.last_sum(), entries[4].sum);
 }
 
@@ -130,13 +130,13 @@ fn a_vote_stays_unsure_when_the_lost_data_reappears() {
     // Corrupt everything but the header, including both copies of the vote.
     node.disk.visible[0][at + 64..end].fill(0xEE);
     let mut node = node.restart();
-    let doubt = node.journal.doubt(GROUP);
-    assert!(doubt.vote && node.journal.hard_state(GROUP).term == Term(1));
+    let possible_loss = node.journal.possible_loss(GROUP);
+    assert!(possible_loss.vote && node.journal.hard_state(GROUP).term == Term(1));
     node.disk.visible[0][at..end].copy_from_slice(&whole);
     let recovered = node.disk.recover().expect("the journal recovers");
     let group = &recovered.groups[&GROUP];
     let hard = node.journal.hard_state(GROUP);
-    assert_eq!((group.hard, group.doubt), (hard, doubt));
+    assert_eq!((group.hard, group.possible_loss), (hard, possible_loss));
 }
 
 /// The durable-LSN marker summarised a lost flush, and only the second copy of the following vote
@@ -152,8 +152,8 @@ fn a_summarised_lost_flush_does_not_make_later_generations_unsure() {
         let record = node.journal.persist_record();
         let (next, found) = begin(node, &record);
         let group = &found.groups[&GROUP];
-        assert_eq!((group.hard, group.doubt), (hard, Doubt::default()));
-        assert_eq!(found.doubt, Doubt::default());
+        assert_eq!((group.hard, group.possible_loss), (hard, PossibleLoss::default()));
+        assert_eq!(found.possible_loss, PossibleLoss::default());
         node = next;
     }
 }
@@ -171,18 +171,18 @@ fn further_loss_in_a_damaged_flush_is_detected() {
     node.disk.visible[0][at(&entries[3])..][..8].fill(0xEE);
     node.disk.visible[0][behind..end].fill(0);
     let mut node = Node::unopened(node.disk);
-    assert!(node.journal.doubt(GROUP).log);
+    assert!(node.journal.possible_loss(GROUP).log);
     node.settle();
-    node.journal.set_doubt(GROUP, Doubt::default());
+    node.journal.set_possible_loss(GROUP, PossibleLoss::default());
     put_vote(&mut node);
-    let doubt = |node: &Node| {
+    let possible_loss = |node: &Node| {
         let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        (group.tail.last_index(), group.doubt.lacks_blocks())
+        (group.tail.last_index(), group.possible_loss.lacks_blocks())
     };
-    assert_eq!(doubt(&node), (Index(3), false));
+    assert_eq!(possible_loss(&node), (Index(3), false));
     node.disk.visible[0][at(&entries[2])..][..8].fill(0xEE);
-    assert_eq!(doubt(&node), (Index(2), true));
+    assert_eq!(possible_loss(&node), (Index(2), true));
 }
 
 /// Blocks that an unsure generation writes prove nothing about what was lost before it.
@@ -196,14 +196,14 @@ fn the_log_end_stays_unsure_when_the_opening_flush_is_lost() {
     let mut node = Node::unopened(node.disk);
     let end = node.journal.open_lsn().expect("the journal has room");
     node.settle();
-    assert!(node.journal.doubt(GROUP).log);
+    assert!(node.journal.possible_loss(GROUP).log);
     for _ in 0..2 {
         node.put_durably(900);
     }
     let is_unsure = |node: &Node| {
         let recovered = node.disk.recover().expect("the journal recovers");
         assert_eq!(recovered.groups[&GROUP].tail.last_index(), Index(3));
-        recovered.groups[&GROUP].doubt.log
+        recovered.groups[&GROUP].possible_loss.log
     };
     assert!(is_unsure(&node), "the opening flush should record that the end is unsure");
     node.disk.visible[0][begin.0 as usize..end.0 as usize].fill(0);
@@ -219,7 +219,7 @@ fn an_unreadable_last_flush_is_detected_despite_earlier_loss() {
     let lost = last.place.lsn.0 + 4096;
     let recovered = recover_without(&node.disk, &[lost]).expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 2, 2)]);
-    assert!(recovered.groups[&GROUP].doubt.log);
+    assert!(recovered.groups[&GROUP].possible_loss.log);
 }
 
 /// Builds a journal that reaches at least `end`, in which a checkpoint in file 1 covers the blocks
@@ -256,7 +256,7 @@ fn blocks_covered_by_a_lost_checkpoint_are_retained() {
     for _ in 0..2 {
         let recovered = node.disk.recover().expect("the journal recovers");
         let group = &recovered.groups[&GROUP];
-        assert!(!group.doubt.lacks_blocks());
+        assert!(!group.possible_loss.lacks_blocks());
         assert_eq!(group.tail.last_index(), node.tail.last_index());
         let first = group.tail.entry(Index(1));
         assert_eq!(first.map(|first| first.place), Some(entries[0].place));
@@ -273,7 +273,7 @@ fn blocks_covered_by_a_lost_checkpoint_become_a_gap_if_the_ring_is_too_full() {
     let last = in_file_0.count() as u64;
     let recovered = node.disk.recover().expect("the journal recovers");
     assert_eq!(holes(&recovered), [gap(&entries, 1, last)]);
-    assert!(recovered.groups[&GROUP].doubt.lacks_blocks());
+    assert!(recovered.groups[&GROUP].possible_loss.lacks_blocks());
 }
 
 /// The last flush was torn, and its vote was recovered from the second copy. The next generation
@@ -291,5 +291,5 @@ fn losing_the_last_copy_of_a_vote_makes_it_unsure() {
     node.settle();
     node.disk.visible[slot as usize][sector(1)] ^= 1;
     let recovered = node.disk.recover().expect("the journal recovers");
-    assert!(recovered.groups[&GROUP].doubt.vote);
+    assert!(recovered.groups[&GROUP].possible_loss.vote);
 }

@@ -1,7 +1,7 @@
 //! The rules of membership changes, on one replica with scripted messages.
 
 use ringwood_core::id::{Index, Lsn, Nanos, NodeId, Term};
-use ringwood_core::log::{Base, Doubt};
+use ringwood_core::log::{Base, PossibleLoss};
 use ringwood_core::raft::{
     BlockId, ChangeRefusal, Configuration, ConfigurationEntry, ConfigurationReport,
     InvalidConfiguration, Message, Output, Raft, Report, Role, StoredReplica, TransferRefusal,
@@ -12,7 +12,7 @@ use super::payload::founding;
 use super::single_replica::*;
 
 const LSN: u64 = 1 << 20;
-const GAP: Doubt = Doubt { holes: true, log: false, vote: false };
+const GAP: PossibleLoss = PossibleLoss { holes: true, log: false, vote: false };
 
 fn nodes(ids: &[u64]) -> Vec<NodeId> {
     ids.iter().copied().map(node).collect()
@@ -36,8 +36,8 @@ fn open(me: u64, terms: &[u64], edit: impl FnOnce(&mut StoredReplica)) -> Raft {
         commit: Index(0),
         configurations: vec![founding(&config.voters)],
         removed_at: None,
-        doubt: Doubt::default(),
-        doubt_number: 1,
+        possible_loss: PossibleLoss::default(),
+        recovery_number: 1,
     };
     edit(&mut stored);
     Raft::open(Nanos(0), &config, stored)
@@ -77,8 +77,6 @@ fn invalid_configurations_are_rejected() {
 fn a_replacement_refuses_each_step_until_it_is_safe() {
     use ChangeRefusal::*;
     let raft = &mut raft(1, &[]);
-    assert_eq!(change(raft, &[1, 2, 3], &[4]), Err(NotEnabled));
-    raft.enable_changes();
     assert!(matches!(change(raft, &[1, 2, 3], &[4]), Err(Propose(_))));
     elect(raft, 4096);
     assert_eq!(change(raft, &[1, 2, 3], &[4]), Err(NewLeader));
@@ -150,24 +148,24 @@ fn gap_repair_restores_and_reverts_configurations() {
     let entries = [block(1, &[1, 2, 3], &[], &[4]), block(3, &[1, 2, 4], &[1, 2, 3], &[])];
     let raft = &mut open(2, &[1], |stored| {
         stored.configurations.push(entries[0].clone());
-        stored.doubt = GAP;
+        stored.possible_loss = GAP;
     });
     let out = &mut outbox(LSN);
     let (.., tail) = beginning(0, 2, 3, &[1, 1, 1, 1]);
-    assert!(raft.restored_with(tail, &entries, Index(2), false, out));
+    assert!(raft.restored(tail, &entries, Index(2), false, out));
     assert_eq!(raft.configuration_at(Index(2)), Some(&entries[0]));
     assert_eq!(*raft.configuration(), entries[1].configuration);
     assert!(raft.overrule(Index(3), out));
     assert_eq!(*raft.configuration(), entries[0].configuration);
     let base = Base { index: Index(9), term: Term(1), ..Base::default() };
-    raft.install_with(None, base, entries[1].clone(), Lsn(LSN), out);
+    raft.install(None, base, entries[1].clone(), Lsn(LSN), out);
     assert_eq!(*raft.configuration(), entries[1].configuration);
     assert_eq!(raft.configuration_at(Index(2)), None);
 }
 
 #[test]
 fn removing_a_dead_voter_lets_a_lost_vote_recover() {
-    let raft = &mut open(2, &[1], |stored| stored.doubt.vote = true);
+    let raft = &mut open(2, &[1], |stored| stored.possible_loss.vote = true);
     // Every node but 3 replies with `entry`. Returns whether the replica has recovered.
     let mut ask = |entry: ConfigurationEntry| {
         let out = &mut outbox(LSN);
@@ -176,13 +174,14 @@ fn removing_a_dead_voter_lets_a_lost_vote_recover() {
             if let Output::Send { to, message: Message::StateReport(request), .. } = output
                 && to != node(3)
             {
-                let reply = Report { is_reply: true, doubt: Doubt::default(), ..request };
+                let reply =
+                    Report { is_reply: true, possible_loss: PossibleLoss::default(), ..request };
                 let configurations =
                     ConfigurationReport { committed: entry.clone(), latest: entry.clone() };
                 raft.step_report(Nanos(0), to, reply, configurations, out);
             }
         }
-        !raft.doubt().vote
+        !raft.possible_loss().vote
     };
     assert!(!ask(block(5, &[1, 2, 3, 4, 5], &[], &[])));
     assert!(ask(block(7, &[1, 2, 4, 5], &[], &[])));

@@ -2,7 +2,7 @@
 //! invariants are checked after every call.
 
 use ringwood_core::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, Term};
-use ringwood_core::log::{Base, Doubt, Entry, HardState, Place, Tail};
+use ringwood_core::log::{Base, Entry, HardState, Place, PossibleLoss, Tail};
 use ringwood_core::raft::invariants::{Seen, check};
 use ringwood_core::raft::{
     After, AppendRequest, Beat, BeatAck, BlockId, Bounds, Config, Configuration,
@@ -44,7 +44,7 @@ pub(crate) enum Did {
 #[derive(Clone, Debug)]
 enum Item {
     Hard(HardState),
-    Doubt(Doubt),
+    PossibleLoss(PossibleLoss),
     Block(Index, Entry),
     /// A snapshot that replaces the log with these blocks.
     Restore(Vec<Entry>),
@@ -65,7 +65,7 @@ pub(crate) struct Durable {
     /// Entries by index, the first at index 1; those through `checkpoint` are in segments.
     pub(crate) log: Vec<Entry>,
     pub(crate) checkpoint: Index,
-    pub(crate) doubt: Doubt,
+    pub(crate) possible_loss: PossibleLoss,
     pub(crate) removed_at: Option<BlockId>,
 }
 
@@ -73,7 +73,7 @@ impl Durable {
     fn take(&mut self, item: Item) {
         match item {
             Item::Hard(hard) => self.hard = hard,
-            Item::Doubt(doubt) => self.doubt = doubt,
+            Item::PossibleLoss(possible_loss) => self.possible_loss = possible_loss,
             // A block truncates the log at its index, unless that index is already in a segment.
             Item::Block(index, entry) if index > self.checkpoint => {
                 self.log.truncate(index.0 as usize - 1);
@@ -193,22 +193,18 @@ impl Host {
         let (hard, tail) = (self.durable.hard, self.durable.tail());
         let commit = tail.base().index;
         self.committed = self.durable.log[..self.durable.checkpoint.0 as usize].to_vec();
-        let mut raft = if self.can_change {
-            let mut configurations = vec![self.configuration_in(&self.committed)];
-            configurations.extend(tail.entries().filter_map(payload::configuration_of));
-            let stored = StoredReplica {
-                hard,
-                tail,
-                commit,
-                configurations,
-                removed_at: self.durable.removed_at,
-                doubt: self.durable.doubt,
-                doubt_number: self.open.lsn.0,
-            };
-            Raft::open(now, &self.config, stored)
-        } else {
-            Raft::new(now, self.config.clone(), hard, tail, commit)
+        let mut configurations = vec![self.configuration_in(&self.committed)];
+        configurations.extend(tail.entries().filter_map(payload::configuration_of));
+        let stored = StoredReplica {
+            hard,
+            tail,
+            commit,
+            configurations,
+            removed_at: self.durable.removed_at,
+            possible_loss: self.durable.possible_loss,
+            recovery_number: self.open.lsn.0,
         };
+        let mut raft = Raft::open(now, &self.config, stored);
         raft.set_timeouts(self.timeouts);
         assert_eq!(raft.durable(), raft.last(), "what was recovered is durable");
         self.raft = Some(raft);
@@ -309,7 +305,9 @@ impl Host {
                     self.committed.push(*self.raft().tail().entry(Index(i)).unwrap());
                 }
             }
-            Output::Doubts(doubt) => self.open.items.push(Item::Doubt(doubt)),
+            Output::PossibleLoss(possible_loss) => {
+                self.open.items.push(Item::PossibleLoss(possible_loss))
+            }
             Output::BeatNow => self.beat_now = true,
             Output::SteppedDown { .. }
             | Output::Truncated { .. }
@@ -459,7 +457,7 @@ impl Host {
             self.committed = prefix;
             self.restore_count += 1;
             let configuration = self.configuration_in(&self.committed);
-            self.call(|raft, out| raft.install_with(Some(from), base, configuration, lsn, out));
+            self.call(|raft, out| raft.install(Some(from), base, configuration, lsn, out));
         }
     }
 

@@ -49,7 +49,7 @@ impl Drop for Operator {
                 raft.last(),
                 raft.tail().last_term(),
                 raft.commit(),
-                raft.doubt(),
+                raft.possible_loss(),
                 host.durable.removed_at,
                 raft.configuration_at(raft.last())
             );
@@ -110,7 +110,7 @@ impl Operator {
     }
 
     fn has_recovered(&self) -> bool {
-        let is_sure = |node: &NodeId| !self.host(*node).durable.doubt.is_any();
+        let is_sure = |node: &NodeId| !self.host(*node).durable.possible_loss.is_any();
         self.settled_leader().is_some()
             && self.committed().configuration.members().iter().all(is_sure)
     }
@@ -206,11 +206,11 @@ impl Operator {
                 "lost configurations",
                 !payload::configurations_after(Index(0), &lost).is_empty(),
             );
-            disk.doubt.log = true;
+            disk.possible_loss.log = true;
         }
         if kind != 1 {
             disk.hard.term = disk.log.last().map_or(Term(0), |entry| entry.term);
-            (disk.hard.vote, disk.doubt.vote) = (None, true);
+            (disk.hard.vote, disk.possible_loss.vote) = (None, true);
             self.world.oracle.forget_votes(node);
         }
         self.note(
@@ -245,7 +245,7 @@ impl Operator {
         }
         self.world.crash(slot(node));
         let mut disk = self.host(node).durable.clone();
-        (disk.log, disk.checkpoint, disk.doubt.log) = (Vec::new(), Index(0), false);
+        (disk.log, disk.checkpoint, disk.possible_loss.log) = (Vec::new(), Index(0), false);
         disk.removed_at = Some(self.committed().block);
         self.world.hosts[slot(node)].replace_disk(disk);
         self.world.restart(slot(node));
@@ -262,7 +262,7 @@ impl Operator {
     }
 
     fn elect_without_a_minority(&mut self) {
-        if self.world.hosts.iter().any(|host| host.durable.doubt.is_any()) {
+        if self.world.hosts.iter().any(|host| host.durable.possible_loss.is_any()) {
             return;
         }
         for _ in 0..4 {
@@ -282,7 +282,7 @@ impl Operator {
     /// Waits for a leader. Only a majority of unsure voters may make the operator accept a loss.
     fn recover(&mut self) {
         self.wait_for_recovery();
-        let is_unsure = |node: &&NodeId| self.host(**node).raft().doubt().is_any();
+        let is_unsure = |node: &&NodeId| self.host(**node).raft().possible_loss().is_any();
         let members = self.committed().configuration.members().to_vec();
         if self.has_recovered() {
             return;
@@ -361,7 +361,7 @@ impl Operator {
             let raft = self.host(node).raft();
             assert_eq!(raft.term(), beat.term, "removed nodes do not disturb the group");
             assert_eq!((raft.commit(), raft.durable()), (last, last), "every member catches up");
-            assert!(!raft.doubt().is_any(), "every member recovers");
+            assert!(!raft.possible_loss().is_any(), "every member recovers");
             assert_eq!(*raft.faults(), Default::default(), "no member saw a protocol violation");
         }
         assert_eq!(self.world.oracle.read_ready_count, read_count + 1, "a read is served");

@@ -340,8 +340,10 @@ fn output_text(output: &Output) -> Option<String> {
         Output::CatchUp { to, next } => format!("reads from {next} on for {to}"),
         Output::SteppedDown { term, .. } => format!("is in term {term}, not leading"),
         Output::Truncated { from } => format!("cuts from {from}"),
-        Output::Doubts(doubt) if doubt.is_any() => format!("doubts {doubt:?}"),
-        Output::Doubts(_) => "doubts nothing more".into(),
+        Output::PossibleLoss(possible_loss) if possible_loss.is_any() => {
+            format!("doubts {possible_loss:?}")
+        }
+        Output::PossibleLoss(_) => "doubts nothing more".into(),
         Output::Committed { index } => format!("commits {index}"),
         Output::ReadReady { id, index } => format!("read {id} sees {index}"),
         Output::ReadFailed { id } => format!("read {id} failed"),

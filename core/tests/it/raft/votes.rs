@@ -166,7 +166,6 @@ fn invalid_numbers_and_unknown_senders_change_nothing() {
     assert_eq!(raft.faults().malformed_count, 10);
     assert!(step(&mut raft, 1, 8, matched(9, 1), 4096).is_empty());
     assert!(step(&mut raft, 1, 2, matched(9, 1), 4096).is_empty());
-    assert_eq!(raft.faults().unknown_sender_count, 2);
     assert_eq!((raft.term(), raft.last()), (Term(1), Index(1)));
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ringwood_core::frame::v2::ClusterState;
+use ringwood_core::frame::extension::ClusterState;
 use ringwood_core::id::{GroupId, ShardId};
-use ringwood_core::shard::{Effect, Event, Shape};
+use ringwood_core::shard::{Effect, Input, Shape};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, Level, Log, Retention};
 
 use crate::support::{Cluster, Disk, Node, ids};
@@ -12,7 +12,6 @@ use crate::support::{Cluster, Disk, Node, ids};
 /// A log on three nodes, with its leader and a follower.
 fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
     let mut cluster = Cluster::seeded(3, Shape::SMALL, seed);
-    cluster.publish(|it| it.level = Level::V4);
     let log = cluster.create(&[0, 1, 2]);
     cluster.fill(log, 0..1);
     cluster.run(300);
@@ -22,12 +21,12 @@ fn start(seed: u64) -> (Cluster, GroupId, usize, usize) {
 
 fn tell(cluster: &mut Cluster, node: usize, identity: u64, access_revision: u64) {
     let state = ClusterState { identity, access_revision };
-    cluster.nodes[node].tell(Event::Learn(state));
+    cluster.nodes[node].step(Input::Learn(state));
 }
 
 #[test]
 fn only_a_new_cluster_waits_for_a_founder_that_it_has_never_met() {
-    for (level, waits) in [(Level::V0, true), (Level::V1, false)] {
+    for (level, waits) in [(Level::V0, true), (Level::LATEST, false)] {
         let node = |node| Node::new(node, 3, 0, Disk::new(Shape::SMALL.ring), Shape::SMALL);
         let mut cluster = Cluster::of((0..3).map(node).collect(), 1);
         let topology = Arc::make_mut(&mut cluster.topology);
@@ -134,7 +133,7 @@ fn retention_waits_after_a_start_until_the_node_has_the_current_limits() {
         cluster.fetch_reply().0.first_offset
     };
     assert_eq!(start(&mut cluster), 0);
-    cluster.nodes[0].tell(Event::CatalogRead(99));
+    cluster.nodes[0].step(Input::CatalogRead(99));
     assert_eq!(start(&mut cluster), 0);
     cluster.publish(|it| it.revision += 99);
     assert_eq!(start(&mut cluster), 1);

@@ -1,7 +1,7 @@
 //! A node whose certificate has expired, or which is about to stop, leads no log that another node can take.
 
 use ringwood_core::id::GroupId;
-use ringwood_core::shard::Event;
+use ringwood_core::shard::Input;
 
 use crate::support::{Cluster, id};
 
@@ -11,7 +11,7 @@ const GROUP: GroupId = GroupId(1);
 fn leaders(cluster: &mut Cluster, expired: &[usize]) -> Vec<usize> {
     let period = |_| {
         for node in expired {
-            cluster.nodes[*node].tell(Event::CertificateExpired);
+            cluster.nodes[*node].step(Input::CertificateExpired);
         }
         cluster.run(100);
         cluster.leader(GROUP)
@@ -46,7 +46,7 @@ fn a_stopping_node_hands_over_at_once_gets_no_log_back_and_still_votes() {
     cluster.settle();
     cluster.run(10_000);
 
-    cluster.nodes[first].tell(Event::HandOver);
+    cluster.nodes[first].step(Input::HandOver);
     assert!(cluster.nodes[first].query().is_handing_over());
     cluster.run(20);
     assert!(!cluster.nodes[first].query().is_handing_over());

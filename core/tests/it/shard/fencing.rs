@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ringwood_core::client::{
-    AppendError, Fetched, Message, Options, Records, RecordsBuilder, Resolution, Sequencing,
+    AppendError, FetchedBlocks, Message, Options, Records, RecordsBuilder, Resolution, Sequencing,
 };
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::shard::Shape;
 
@@ -47,15 +47,11 @@ fn call(
     remote.results[&0]
 }
 
-fn fetch(cluster: &mut Cluster, group: GroupId, from: u64) -> Fetched {
+fn fetch(cluster: &mut Cluster, group: GroupId, from: u64) -> FetchedBlocks {
     let leader = cluster.leader(group);
     cluster.send_fetch(leader, group, from, 0);
     let (reply, blocks) = cluster.fetch_reply();
-    Fetched {
-        blocks: blocks.into(),
-        end_offset: Offset(reply.end_offset),
-        first_offset: Offset(reply.first_offset),
-    }
+    FetchedBlocks::new(blocks.into(), Offset(reply.first_offset), Offset(reply.end_offset))
 }
 
 #[test]
@@ -135,10 +131,9 @@ fn every_outcome_matches_the_log_and_no_stale_token_commits() {
                     let end = call(&mut cluster, group, Records::NONE, receipt.end_epoch())
                         .expect("there is a leader");
                     while receipt.position() < end
-                        && receipt.search(
-                            &fetch(&mut cluster, group, receipt.position()).into(),
-                            &mut found,
-                        ) == Ok(false)
+                        && receipt
+                            .search(&fetch(&mut cluster, group, receipt.position()), &mut found)
+                            == Ok(false)
                     {}
                     match found {
                         Resolution::Committed { offset, .. } => ("found", Some(offset)),

@@ -29,11 +29,11 @@ fn send_scattered(bench: &mut Bench, body: &AppendEntries, payload: &[u8], size:
     let mut chunks = bytes.chunks(size).map(|chunk| bytes.slice_ref(chunk));
     let mut assembler = assemble(chunks.next().expect("a frame has a header"));
     for chunk in chunks {
-        assert!(assembler.next().expect("a valid prefix").is_none());
+        assert!(assembler.next_frame().expect("a valid prefix").is_none());
         assert!(assembler.keep_chunks(32) > 0, "the chunks were copied");
         assembler.push(chunk);
     }
-    let frame = assembler.next().expect("a valid frame");
+    let frame = assembler.next_frame().expect("a valid frame");
     let (connection, frame) = (BULK, &frame.expect("a whole frame"));
     bench.step(Input::Frame { connection, frame });
 }
@@ -49,7 +49,7 @@ fn send_cut(
     let bytes = encode(body, payload);
     let end = bytes.len() - payload.len() - padding(payload.len()).len() + size;
     let mut assembler = assemble(bytes.slice(..end));
-    assert!(assembler.next().expect("a valid prefix").is_none());
+    assert!(assembler.next_frame().expect("a valid prefix").is_none());
     let frame = &assembler.cut().expect("the payload has started");
     bench.step(Input::FrameCut { connection, frame });
     bench.step(Input::ConnectionClosed(connection));

@@ -6,8 +6,7 @@ use ringwood_core::catalog::{Catalog, Duty, Health};
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::GroupId;
 use ringwood_core::shard::observe::ElectionCause;
-use ringwood_core::shard::{Event, Input, Shortage, readiness};
-use ringwood_core::topology::Level;
+use ringwood_core::shard::{Input, Shortage, readiness};
 
 use crate::support::{Cluster, id, ids};
 
@@ -47,7 +46,7 @@ fn broken(count: usize, fault: &str) -> (Cluster, Health) {
     cluster.fill(LOG, 1..if fault == "hung, idle" { 1 } else { 30 });
     cluster.run(10_000);
     if fault == "expired" {
-        cluster.nodes[bad].tell(Event::CertificateExpired);
+        cluster.nodes[bad].step(Input::CertificateExpired);
         cluster.run(10);
     }
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
@@ -137,7 +136,6 @@ fn a_leader_that_stops_is_drained_or_loses_its_replica_hands_over_to_a_fit_node(
 #[test]
 fn the_node_between_the_ends_of_a_broken_link_leads_until_that_is_repaired() {
     let mut cluster = Cluster::new(3);
-    cluster.publish(|it| it.level = Level::V5);
     (0..3).for_each(|_| _ = cluster.create(&[0, 1, 2]));
     let leaders = |it: &mut Cluster| [1, 2, 3].map(|log| it.leader(GroupId(log)));
     cluster.run(1_000);

@@ -8,10 +8,10 @@ use ringwood_core::client::{
 };
 use ringwood_core::frame::client::ScrubRequest;
 use ringwood_core::frame::code::{NotCommittedReason, ReadMode};
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::shard::Shape;
-use ringwood_core::topology::{Level, Retention};
+use ringwood_core::topology::Retention;
 
 use crate::support::remote::Remote;
 use crate::support::{Cluster, File};
@@ -49,7 +49,6 @@ impl Log {
 
     fn with_shape(seed: u64, shape: Shape) -> Self {
         let mut cluster = Cluster::seeded(4, shape, seed);
-        cluster.publish(|topology| topology.level = Level::V3);
         let group = cluster.create(&[0, 1, 2]);
         cluster.alter(group, |log, _| log.record_size_max = Some(SIZE_MAX as u64));
         Self { cluster, group, reader: Remote::new(99, LONG), token: 0 }
@@ -83,7 +82,7 @@ impl Log {
             reader.turn(cluster);
             reader.fetches.contains_key(&token)
         });
-        reader.fetches.remove(&token).unwrap().map(Into::into)
+        reader.fetches.remove(&token).unwrap()
     }
 
     /// The id and size of each record from `from` on, by offset. Each must be whole.
@@ -330,7 +329,6 @@ fn a_move_makes_the_client_send_again_only_if_fragments_were_stored() {
 #[test]
 fn an_upload_without_room_is_stored_on_arrival_until_a_holder_has_fallen_silent() {
     let mut cluster = Cluster::seeded(1, Shape::SMALL, 6);
-    cluster.publish(|topology| topology.level = Level::V3);
     let mut writers = Vec::new();
     // Two bodies have room. The last upload starts when both their clients have been silent for long.
     for (number, (pause_ms, is_held)) in

@@ -3,7 +3,7 @@
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::NodeId;
-use ringwood_core::shard::Event;
+use ringwood_core::shard::Input;
 
 use crate::support::Bench;
 use crate::support::wire::record;
@@ -13,7 +13,7 @@ const LAGGING: u32 = 1;
 const QUIET: u32 = 2;
 
 fn set_room(bench: &mut Bench, lane: Lane, room: u64) {
-    bench.tell(Event::LinkRoom(SLOW, lane, room));
+    bench.step(Input::LinkRoom(SLOW, lane, room));
 }
 
 /// Node 2 lacks `count` blocks of one log, which have committed through node 3. No lane to node 2 has room.

@@ -4,7 +4,7 @@ use ringwood_core::frame::client::ScrubRequest;
 use ringwood_core::frame::code::{FetchOutcome, NotCommittedReason};
 use ringwood_core::id::{GroupId, Nanos};
 use ringwood_core::shard::{Retention, Shape};
-use ringwood_core::topology::{CATALOG, Level};
+use ringwood_core::topology::CATALOG;
 
 use crate::support::{Cluster, id, ids};
 
@@ -117,12 +117,11 @@ fn a_move_to_a_dead_node_can_be_reverted() {
 }
 
 #[test]
-fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage() {
-    let mut cluster = Cluster::before_upgrade(4, Shape::SMALL, 1);
+fn a_replica_whose_topology_lags_follows_a_change_and_recovers_from_damage() {
+    let mut cluster = Cluster::new(4);
     let group = cluster.create(&[0, 1, 2]);
     cluster.fill(group, 0..3);
     cluster.lagging.insert(0);
-    cluster.publish(|topology| topology.level = Level::V1);
     cluster.retarget(group, &[0, 1, 3]);
     cluster.settle();
     cluster.fill(group, 3..5);
@@ -140,7 +139,6 @@ fn a_replica_that_missed_the_upgrade_follows_a_change_and_recovers_from_damage()
 fn a_forced_replica_continues_alone_from_its_first_gap() {
     for end in [5, 3] {
         let mut cluster = Cluster::new(4);
-        cluster.publish(|topology| topology.level = Level::LATEST);
         let group = cluster.create(&[0, 1, 2]);
         cluster.fill(group, 0..5);
         cluster.run(50);

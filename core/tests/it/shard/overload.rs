@@ -7,7 +7,6 @@ use ringwood_core::id::Nanos;
 use ringwood_core::log::ring::Ring;
 use ringwood_core::shard::Shape;
 use ringwood_core::shard::observe::Cause;
-use ringwood_core::topology::Level;
 
 use crate::support::remote::Remote;
 use crate::support::wire::record;
@@ -205,7 +204,6 @@ fn delayed_appends_are_acknowledged_when_their_log_is_deleted() {
 fn the_fragments_of_large_records_are_slowed_too() {
     let mut it = Load::new([SLOW; 3], Some(0));
     let groups = Vec::from_iter(it.producers.drain(..).take(20).map(|it| GroupId(it.group)));
-    it.cluster.publish(|topology| topology.level = Level::V3);
     for group in &groups {
         it.cluster.alter(*group, |log, _| log.record_size_max = Some(4 << 20));
     }

@@ -301,7 +301,7 @@ fn read_ahead_yields_when_a_small_cache_evicts_it_unread() {
 fn fetches_behind_damage_do_not_search_it_again() {
     let (mut bench, count) = cold();
     // The rebuild waits for its first write.
-    bench.delay(|it| matches!(it, Effect::SegmentMend { .. }));
+    bench.delay(|it| matches!(it, Effect::SegmentRebuild { .. }));
     let at = positions(bench.segment(LOG, 0))[3];
     bench.segment(LOG, 0)[at..at + 4 * RECORD_SIZE].fill(0);
     let end = read_on(&mut bench, 0, count);

@@ -43,7 +43,7 @@ fn a_restarted_node_votes_once_all_peers_have_connected_or_timed_out() {
 #[test]
 fn a_peer_that_reports_a_higher_durable_lsn_stops_a_node_from_voting() {
     let mut bench = restarted();
-    let report = Hello { heard_through: 1 << 30, heard_life: 1, ..hello(2, Lane::Control) };
+    let report = Hello { heard_through: 1 << 30, heard_generation: 1, ..hello(2, Lane::Control) };
     bench.send(PEER, &report, &[]);
     request_votes(&mut bench, 100);
     assert_eq!(bench.peers.votes_granted, 0);

@@ -3,8 +3,7 @@
 use ringwood_core::frame::code::BlockOutcome;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
-use ringwood_core::shard::{Event, FileReport};
-use ringwood_core::topology::Level;
+use ringwood_core::shard::{FileReport, Input};
 
 use super::journal_fixture::corrupt;
 use super::rebuild::{LOG, RECORD_SIZE, cold, read_on};
@@ -82,19 +81,17 @@ fn unrepairable_damage_is_counted_once() {
 }
 
 #[test]
-fn damage_that_a_reader_finds_starts_a_scrub_where_logs_share_files() {
-    for (level, count) in [(Level::V4, 1), (Level::V5, 2)] {
-        let mut bench = Bench::alone(2, SHAPE, level);
-        bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
-        bench.restart();
-        let at = positions(bench.segment(LOG, 0))[0] + 99;
-        bench.segment(LOG, 0)[at] ^= 1;
-        // No fetch reads a head.
-        bench.segment(LOG, 1)[SECTOR_SIZE + 20] ^= 1;
-        read_on(&mut bench, 0, 1);
-        bench.turns(3_000);
-        assert_eq!(bench.damage().0, count, "{level:?}");
-    }
+fn damage_that_a_reader_finds_starts_a_scrub() {
+    let mut bench = Bench::alone(2, SHAPE);
+    bench.fill_to_segment(LOG, 2, 0, RECORD_SIZE);
+    bench.restart();
+    let at = positions(bench.segment(LOG, 0))[0] + 99;
+    bench.segment(LOG, 0)[at] ^= 1;
+    // No fetch reads a head.
+    bench.segment(LOG, 1)[SECTOR_SIZE + 20] ^= 1;
+    read_on(&mut bench, 0, 1);
+    bench.turns(3_000);
+    assert_eq!(bench.damage().0, 2);
 }
 
 #[test]
@@ -103,12 +100,12 @@ fn an_open_segment_without_a_name_is_rebuilt_from_itself_or_stays_damaged() {
     // no replica.
     for (group, number, damage) in [(LOG, 0, (1, 1)), (LOG, 9, (1, 0)), (99, 0, (0, 0))] {
         let (mut bench, count) = cold();
-        bench.tell(Event::OffersFileChecks);
+        bench.step(Input::OffersFileChecks);
         bench.turns(2);
         assert!(bench.is_checking_files);
         let detached_segments = vec![((GroupId(group), number), "name".to_owned())];
         let report = FileReport { detached_segments, ..FileReport::default() };
-        bench.tell(Event::FilesChecked(Some(report)));
+        bench.step(Input::FilesChecked(Some(report)));
         bench.turns(3_000);
         assert_eq!(bench.damage(), damage, "segment {number} of {group}");
         assert!(bench.peers.block_requests.is_empty());

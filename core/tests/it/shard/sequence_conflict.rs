@@ -1,7 +1,7 @@
 //! A sequence conflict proves that the other append is committed.
 
 use ringwood_core::client::{AppendError, Message, Options, RecordsBuilder};
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::Nanos;
 
 use crate::support::Cluster;

@@ -1,7 +1,6 @@
 //! The decisions that the speed of appends depends on.
 
 use ringwood_core::shard::Shape;
-use ringwood_core::topology::Level;
 
 use crate::support::Bench;
 use crate::support::peer::TIMEOUT;
@@ -63,7 +62,7 @@ fn a_log_is_reviewed_and_written_once_it_has_enough_for_a_segment_write() {
 #[test]
 fn appends_of_one_kibibyte_are_written_once() {
     const LOG_COUNT: u32 = 250;
-    let mut bench = Bench::alone(LOG_COUNT, Shape::STANDARD, Level::V5);
+    let mut bench = Bench::alone(LOG_COUNT, Shape::STANDARD);
     let record = [&1024_u32.to_le_bytes()[..], &[7; 1024]].concat();
     // The first file may have been given up while the journal was idle.
     let is_shared = (0..550).any(|sequence| {

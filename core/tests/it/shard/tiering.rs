@@ -18,8 +18,8 @@ use ringwood_core::archive::{
 use ringwood_core::client::{AskError, FetchRequest, FetchedBlocks, Isolation, Options};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::{GroupId, Nanos, Offset};
-use ringwood_core::shard::{ColdResult, Event, Shape, Shortage};
-use ringwood_core::topology::{Archive, ArchiveUse, Level, Retention};
+use ringwood_core::shard::{ColdResult, Input, Shape, Shortage};
+use ringwood_core::topology::{Archive, ArchiveUse, Retention};
 
 use super::clocks::MONTH;
 use super::large::{records, value};
@@ -220,7 +220,7 @@ impl World {
             }
             Err(error) => assert_ne!(*error, AskError::Damaged),
         }
-        result.map(Into::into)
+        result
     }
 
     /// Checks the next records, and adds their blocks to the object. Returns false if that is full or reaches `end`.
@@ -337,7 +337,7 @@ impl World {
                 Err(Error::Request(())) => ColdResult::Unavailable,
             };
             self.state().cold_count += usize::from(matches!(result, ColdResult::Blocks(_)));
-            self.state().cluster.nodes[node].tell(Event::ColdRead(&read, result));
+            self.state().cluster.nodes[node].step(Input::ColdRead(&read, result));
         }
     }
 }
@@ -398,7 +398,7 @@ impl Host for Node<'_> {
     }
 
     fn offer(&self, offer: Offer) {
-        self.0.state().cluster.nodes[self.1].tell(Event::Offer(GROUP, offer.into()));
+        self.0.state().cluster.nodes[self.1].step(Input::Offer(GROUP, offer.into()));
     }
 }
 
@@ -406,7 +406,7 @@ impl Host for Node<'_> {
 fn run(seed: u64) -> usize {
     let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
     cluster.nodes.iter_mut().for_each(|it| it.clock_error = Some(0));
-    cluster.publish(|it| (it.level, it.archive) = (Level::V3, Some(Archive::default())));
+    cluster.publish(|it| it.archive = Some(Archive::default()));
     assert_eq!(cluster.create(&[0, 1, 2]), GROUP);
     let limits = Retention {
         bytes: (seed % 3 == 1).then_some(700_000),
@@ -499,7 +499,7 @@ fn under_faults_records_are_on_the_disks_or_in_the_archive_and_no_garbage_stays(
 /// A cluster whose tiered log has 20 records.
 fn tiered() -> Cluster {
     let mut cluster = Cluster::new(3);
-    cluster.publish(|it| (it.level, it.archive) = (Level::V3, Some(Archive::default())));
+    cluster.publish(|it| it.archive = Some(Archive::default()));
     assert_eq!(cluster.create(&[0, 1, 2]), GROUP);
     cluster.alter(GROUP, |log, _| log.tiering.on = Some(true));
     cluster.settle();
@@ -526,7 +526,7 @@ fn offer(
         cluster.leader(GROUP),
         Offer::Object(Head { last, previous }, cluster.now.after(Nanos::from_millis(2400))),
     );
-    cluster.nodes[leader].tell(Event::Offer(GROUP, offer.into()));
+    cluster.nodes[leader].step(Input::Offer(GROUP, offer.into()));
     cluster.run(2500);
     let leader = cluster.leader(GROUP);
     let tier = cluster.nodes[leader].query().tiers().remove(0);
@@ -570,7 +570,7 @@ fn records_leave_the_disks_only_on_current_evidence_without_a_gap() {
     for (link, millis, start) in [(first, 0, 0), (first, 900, 5), (second, 900, 15)] {
         let found = Offer::Found(link.unwrap(), cluster.now.after(Nanos::from_millis(millis)));
         let leader = cluster.leader(GROUP);
-        cluster.nodes[leader].tell(Event::Offer(GROUP, found.into()));
+        cluster.nodes[leader].step(Input::Offer(GROUP, found.into()));
         assert_eq!(offer(cluster, 0, 0..1, None).1, start);
     }
 }

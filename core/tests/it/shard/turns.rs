@@ -7,12 +7,13 @@ use ringwood_core::client::Isolation;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::client::{Fetch, FetchReply};
 use ringwood_core::frame::code::{FetchOutcome, ReadMode};
+use ringwood_core::frame::extension::Received;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::{Body, Message};
-use ringwood_core::frame::v2::{self, Received};
+use ringwood_core::frame::version;
 use ringwood_core::id::ConnectionId;
 use ringwood_core::log::block::blocks;
-use ringwood_core::shard::{Effect, Event};
+use ringwood_core::shard::{Effect, Input};
 
 use super::rebuild::{LOG, cold};
 use crate::support::wire::{assemble, encode, record};
@@ -75,8 +76,8 @@ impl Host {
             let hello = Hello {
                 cluster: CLUSTER.0.to_le_bytes(),
                 lane: Lane::Client.code(),
-                version_min: 1,
-                version_max: v2::VERSION,
+                version_min: version::CURRENT,
+                version_max: version::CURRENT,
                 ..Hello::default()
             };
             self.bench.send(ConnectionId(connection), &hello, &[]);
@@ -109,7 +110,7 @@ impl Host {
 
     fn receive(&mut self, turn: u64, frame: Bytes) {
         let mut assembler = assemble(frame);
-        let Some(Received::V1(frame)) = assembler.next_any().unwrap() else {
+        let Some(Received::Frame(frame)) = assembler.next().unwrap() else {
             return;
         };
         let Message::FetchReply(reply) = frame.message().unwrap() else {
@@ -137,11 +138,11 @@ impl Host {
         }
         let total: usize = queued.values().sum();
         assert!(total <= NODE_ROOM + 2 * FETCH_SIZE, "{queued:?}");
-        self.bench.tell(Event::ReplyRoom(None, NODE_ROOM.saturating_sub(total)));
+        self.bench.step(Input::ReplyRoom(None, NODE_ROOM.saturating_sub(total)));
         for (connection, size) in queued {
             assert!(size <= CONNECTION_ROOM + 2 * FETCH_SIZE, "{connection}");
             let room = CONNECTION_ROOM.saturating_sub(size);
-            self.bench.tell(Event::ReplyRoom(Some(ConnectionId(connection)), room));
+            self.bench.step(Input::ReplyRoom(Some(ConnectionId(connection)), room));
         }
     }
 
@@ -270,7 +271,7 @@ fn the_rounds_of_a_slow_joint_read_count_as_progress() {
     let (mut bench, _) = cold();
     bench.delay(|effect| matches!(effect, Effect::Load { .. }));
     for _ in 0..3 {
-        bench.tell(Event::SpansRead(&[vec![0; 4096].into()], &[]));
+        bench.step(Input::SpansRead(&[vec![0; 4096].into()], &[]));
         (0..20).for_each(|_| _ = bench.send_fetch(LOG, 0, ReadMode::Committed, 0));
         bench.turns(900);
         let reply = bench.client.last_fetch;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use ringwood_core::frame::assembler::{Assembler, TagPolicy};
 use ringwood_core::frame::sum::crc32c;
-use ringwood_core::frame::v2::Received;
+use ringwood_core::frame::extension::Received;
 
 fn framed(kind: u8, payload_size: u8, body: &[u8]) -> Vec<u8> {
     let mut header = vec![1, kind, 0, 0];
@@ -21,8 +21,8 @@ fn parse(stream: &[u8], chunk_size: usize) {
     for chunk in stream.chunks(chunk_size) {
         assembler.push(Bytes::copy_from_slice(chunk));
         loop {
-            match assembler.next_any() {
-                Ok(Some(Received::V1(frame))) => _ = frame.message(),
+            match assembler.next() {
+                Ok(Some(Received::Frame(frame))) => _ = frame.message(),
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(_) => return,

@@ -10,7 +10,7 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsResponse, CreateTopicsResponse, DeleteTopicsResponse,
 };
-use ringwood_core::topology::{Level, replication_factor};
+use ringwood_core::topology::replication_factor;
 use ringwood_net::client::admin::Change;
 
 use crate::api::configs::topic_entries;
@@ -139,12 +139,7 @@ fn assign(
         return invalid(format!("one request can assign only {count_max} such partitions"));
     }
     let nodes = assignments.iter().map(|it| cluster.nodes_of(&it.1));
-    let (nodes, topology) = (nodes.collect::<Result<_, _>>()?, cluster.topology());
-    // An assignment to all nodes is accepted at every level.
-    match (Level::V1..Level::V3).contains(&topology.level) && factor == topology.nodes.len() {
-        true => Ok(change),
-        false => Ok(change.with_assignment(nodes)),
-    }
+    Ok(change.with_assignment(nodes.collect::<Result<_, _>>()?))
 }
 
 pub(crate) async fn create_partitions(

@@ -88,9 +88,7 @@ impl Budget {
             ("replies", &self.replies),
             ("sessions", &self.sessions),
             ("records", &self.records),
-            // These two labels are released. The second share no longer exists.
             ("large_records", &self.pages),
-            ("small_records", &Pool::new(0, 0)),
         ];
         Gauges(pools.map(|(name, pool)| (name, Arc::clone(pool))).into())
     }

@@ -19,7 +19,6 @@ fn of_records(restores: &[RestorePoint]) -> i32 {
 
 /// The leader epoch in this term. `None` until the catalog knows the epoch and offset of a restore or recovery.
 pub(crate) fn leader_epoch(topology: &Topology, log: &Log, term: u64) -> Option<i32> {
-    let term = if topology.has_leader_epochs() { term } else { 0 };
     let is_open = topology.awaits_epoch() || log.is_forced && !log.restores.is_empty();
     (!is_open).then(|| log.leader_epoch(term))
 }

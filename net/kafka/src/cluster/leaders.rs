@@ -49,9 +49,6 @@ impl Cluster {
     /// The leader and its epoch, if the last survey found it on another node with a listener.
     pub(crate) fn other_leader(&self, log: GroupId) -> Option<(NodeId, i32)> {
         let topology = self.topology();
-        if !topology.has_leader_epochs() {
-            return None;
-        }
         let (leader, term) = self.survey.leader(log).filter(|it| it.0 != self.node())?;
         self.survey.has_listener(leader).then_some(())?;
         let log = topology.logs.get(&log)?;

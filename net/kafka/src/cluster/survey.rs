@@ -25,7 +25,7 @@ use crate::{CATALOG_TIMEOUT, RETRY_PAUSE};
 pub(crate) const COORDINATOR_LEASE: &str = "kafka/coordinator";
 pub(crate) const NO_BROKER: BrokerId = BrokerId(-1);
 const BROKER_LEASE_PREFIX: &str = "kafka/broker/";
-/// Followed by `NAME/ID`. Release 0.1.2 ignores these.
+/// Followed by `NAME/ID`.
 const PORT_LEASE_PREFIX: &str = "kafka/listener/";
 /// A node that is down is left out at once. This only matters for one that restarts without a listener.
 const BROKER_TTL: Duration = Duration::from_secs(15);

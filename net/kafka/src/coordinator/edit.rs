@@ -4,8 +4,7 @@
 //! moment. It takes a lease, whose token exceeds the coordinator's, and fences the log with that before it
 //! reads. So it cannot miss a member, and a later coordinator either reads its records or has fenced them out.
 //!
-//! A fenced coordinator of release 0.1.2 would still answer from memory. Coordinators therefore resign when
-//! they see the lease, and the editor waits for that. The next one loads the groups once the lease is free.
+//! Coordinators resign when they see the lease, and the editor waits for that. The next one loads the groups once the lease is free.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -75,7 +74,7 @@ pub enum EditError {
     Changed,
     InvalidName,
     NoMemory,
-    /// The coordinator has kept its role, as that of release 0.1.1 does.
+    /// The coordinator has kept its role.
     NoHandover,
     Catalog(CatalogError),
     Read(FetchError),

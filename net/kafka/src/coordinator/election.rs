@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use ringwood_core::topology::Level;
 use ringwood_net::client::Client;
 use ringwood_net::client::lease::{Lease, Owner};
 use tokio::time::{sleep, timeout};
@@ -135,16 +134,7 @@ impl Coordinator {
         }
         // A leader that has been replaced learns of it through this read, which needs a quorum.
         self.cluster.client().end_offset(LOG).await.ok()?;
-        let mut holder = holders.next().await.ok()?;
-        // Release 0.1.2 relies on its lease when it answers from memory.
-        while let Some(old) = &holder
-            && old.holder != self.cluster.node().to_string()
-            && self.cluster.topology().level < Level::V3
-        {
-            if let Ok(next) = timeout(STAND_IN_DELAY, holders.next()).await {
-                holder = next.ok()?;
-            }
-        }
+        let holder = holders.next().await.ok()?;
         self.expect_role();
         if let Some(old) = holder {
             let release =

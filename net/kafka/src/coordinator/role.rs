@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringwood_core::clocks::TimeBounds;
 use ringwood_core::id::Nanos;
-use ringwood_core::topology::{Level, era_of};
+use ringwood_core::topology::era_of;
 use ringwood_net::LeadershipWatch;
 use ringwood_net::client::AppendError;
 use ringwood_net::client::admin::LogOptions;
@@ -204,10 +204,8 @@ impl Coordinator {
             self.work.notified().await;
             let _ = client.create_logs([LOG], LogOptions::default()).await;
             client.refresh().await.ok()?;
-            if self.cluster.topology().level >= Level::V3 {
-                // If another node becomes its leader, that takes over before a client has settled here.
-                let _ = timeout(STAND_IN_DELAY, self.leadership.until_leads(LOG, true)).await;
-            }
+            // If another node becomes its leader, that takes over before a client has settled here.
+            let _ = timeout(STAND_IN_DELAY, self.leadership.until_leads(LOG, true)).await;
             self.began_at.set(Some(Instant::now()));
         }
         await_lease(client, EDIT_LEASE, |editor| editor.is_none()).await;

@@ -94,7 +94,6 @@ pub(crate) struct Delegation {
     node: Option<String>,
     serial: Option<u64>,
     connection: u64,
-    /// Release 0.1.6 omits it.
     #[serde(default)]
     has_exact_epochs: bool,
 }

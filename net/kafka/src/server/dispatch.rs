@@ -62,12 +62,9 @@ pub(super) fn api_versions(header: &Header, level: Level) -> Option<Frame> {
     encode(&header, response)
 }
 
-/// Producers use KIP-890 once they see this feature. Release 0.1.2 could not continue their transactions.
+/// Producers use KIP-890 once they see this feature.
 fn features(level: Level) -> ApiVersionsResponse {
     let response = ApiVersionsResponse::default();
-    if level < Level::V3 {
-        return response;
-    }
     let (name, version) = ("transaction.version", 2);
     let supported = SupportedFeatureKey::default().with_name(text(name));
     let finalized = FinalizedFeatureKey::default().with_name(text(name));
@@ -105,10 +102,9 @@ impl Broker {
                 header,
                 offsets_topic::metadata_with_view(cluster, options, user, version, request).await,
             ),
-            Query::FindCoordinator { kind, keys } => encode(
-                header,
-                self.coordinator.find_coordinator(peer, user, version, kind, keys).await,
-            ),
+            Query::FindCoordinator { kind, keys } => {
+                encode(header, self.coordinator.find_coordinator(user, version, kind, keys).await)
+            }
             Query::InitProducerId => {
                 let response = InitProducerIdResponse::default();
                 let response = match user.check_idempotence() {
@@ -194,7 +190,7 @@ impl Broker {
                 self.coordinator.answer_group(header, peer, request, user).await
             }
             Query::Transaction(request) => {
-                self.coordinator.answer_transaction(header, peer, request, user).await
+                self.coordinator.answer_transaction(header, request, user).await
             }
             Query::Fetch(_) => unreachable!("the connection answers it"),
         }

@@ -14,7 +14,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kafka_protocol::messages::ApiKey;
 use ringwood_core::id::NodeId;
-use ringwood_core::topology::Level;
 use ringwood_net::clock::random_u64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -103,10 +102,6 @@ impl Broker {
         };
         let size = request.len();
         let id = (size > PART_SIZE).then(random_u64);
-        if id.is_some() && self.cluster.topology().level < Level::V5 {
-            report("a request above 720 KiB is not passed on before `ringwood cluster upgrade`");
-            return None;
-        }
         let (wait, _memory) = match awaits_rebalance(header.key) {
             true if size <= 2 * PART_SIZE => (REBALANCE_WAIT, None),
             // It exceeds a member's limit or is the leader's, so it need not wait. The connection has not charged it.

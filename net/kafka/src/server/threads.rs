@@ -152,9 +152,13 @@ impl Thread {
                 let all = sockets
                     .map(|(port, it)| accept(it, port, &broker.slots, &self.queues, refused));
                 tokio::select! {
-                    _ = join_all(all) => {}
-                    () = broker.stopping.begun() => {}
-                }
+                                    _ = async {
+                // Until then, topics and leader epochs may still change their form. Clients wait in the backlog.
+                let _ = broker.cluster.watch_topology().wait_for(|topology| topology.takes_writes()).await;
+                join_all(all).await
+                } => {}
+                                    () = broker.stopping.begun() => {}
+                                }
             };
             tokio::join!(
                 pass_calls,

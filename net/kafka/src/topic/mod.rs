@@ -98,8 +98,16 @@ impl Topic<'_> {
         all.map(|(name, value, _)| (name.into(), value)).collect()
     }
 
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        let first = self.partitions[0];
+        Rules::new(&first.settings, first.compaction, first.max_record_size)
+    }
+}
+
+#[doc(hidden)]
+impl Topic<'_> {
     /// Which of its settings is not honoured, in its partition with the fewest replicas.
-    #[doc(hidden)]
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let fewest = self.partitions.iter().map(|it| it.voters.len()).min()?;
@@ -107,7 +115,6 @@ impl Topic<'_> {
     }
 
     /// A warning for each way in which partitions lack its settings.
-    #[doc(hidden)]
     #[must_use]
     pub fn differences(&self) -> Vec<String> {
         type Test = fn(&LogView, &LogView) -> bool;
@@ -128,11 +135,5 @@ impl Topic<'_> {
             ))
         };
         tests.into_iter().filter_map(warning).collect()
-    }
-
-    #[must_use]
-    pub fn rules(&self) -> Rules {
-        let first = self.partitions[0];
-        Rules::new(&first.settings, first.compaction, first.max_record_size)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use ringwood_core::limits::{GROUP_COUNT_MAX, NAME_SIZE_MAX, VOTER_COUNT_MAX};
-use ringwood_core::topology::{Level, SPARED_FACTOR, TopicDefault, TopicDefaults, Topology};
+use ringwood_core::limits::{GROUP_COUNT_MAX, VOTER_COUNT_MAX};
+use ringwood_core::topology::{SPARED_FACTOR, TopicDefault, TopicDefaults, Topology};
 use ringwood_net::client::admin::{Change, LogOptions, Overview};
 
 use crate::topic::names::{check_topic, log_name};
@@ -18,12 +18,9 @@ const NAME_OVERHEAD: usize = 36;
 /// The fewest replicas that survive the loss of one.
 const FAULT_TOLERANT_COUNT: usize = 3;
 
-/// Builds the changes that one cluster can store.
+/// Builds the changes to the topics of one cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Planner {
-    /// The cluster stores only what release 0.1.1 does. A new cluster is at level 0 until its catalog
-    /// starts, so that level says nothing.
-    pub(crate) is_at_level_1: bool,
     node_count: usize,
     has_archive: bool,
     defaults: TopicDefaults,
@@ -42,7 +39,6 @@ impl Planner {
     #[must_use]
     pub fn new(overview: &Overview) -> Self {
         Self {
-            is_at_level_1: overview.level == Level::V1.0,
             node_count: overview.members.len(),
             has_archive: overview.archive.is_some(),
             defaults: overview.topic_defaults,
@@ -51,7 +47,6 @@ impl Planner {
 
     pub(crate) fn of(topology: &Topology) -> Self {
         Self {
-            is_at_level_1: topology.level == Level::V1,
             node_count: topology.nodes.len(),
             has_archive: topology.archive.is_some(),
             defaults: topology.topic_defaults,
@@ -96,14 +91,11 @@ impl Planner {
         settings::defaults::copy(self.defaults)
     }
 
-    /// Applies edits to `base`, and keeps what the cluster can store.
+    /// Applies edits to `base`.
     pub fn edit(self, base: Settings, edits: &[Edit]) -> Result<Settings, Error> {
         let may_tier = self.has_archive || settings::tiering::is_enabled(&base);
-        let mut new = settings::edit(base, edits)?;
+        let new = settings::edit(base, edits)?;
         settings::tiering::check(&new, may_tier)?;
-        if self.is_at_level_1 {
-            settings::drop_unstorable(&mut new);
-        }
         Ok(new)
     }
 
@@ -117,10 +109,6 @@ impl Planner {
     ) -> Result<Change, Error> {
         check_topic(topic)?;
         let (logs, none) = (new_logs(topic, 0..partitions)?, Settings::new());
-        if self.is_at_level_1 && logs.iter().any(|it| it.len() > NAME_SIZE_MAX) {
-            let cause = "a name of this length needs `ringwood cluster upgrade`";
-            return Err(Error::new(Code::InvalidTopicException, cause));
-        }
         let change = Change::CreateLogs(logs, options(&none, settings, &[], replicas));
         Ok(self.with_settings(change, &none, settings))
     }
@@ -160,10 +148,7 @@ impl Planner {
 
     /// Adds the difference between two sets of settings to a change.
     fn with_settings(self, change: Change, old: &Settings, new: &Settings) -> Change {
-        let changed = old.keys().chain(new.keys()).filter(|name| {
-            old.get(*name) != new.get(*name)
-                && !(self.is_at_level_1 && settings::is_retention(name))
-        });
+        let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
         let changed = changed.map(|name| (name.clone(), new.get(name).cloned()));
         change.with_settings(changed.collect())
     }
@@ -214,7 +199,7 @@ mod tests {
 
     fn catalog() -> Catalog {
         let voter = Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() };
-        let mut catalog = Catalog::founding(Topology::fixed(&[voter], &[], &Placement::SINGLE));
+        let mut catalog = Catalog::founding(Topology::founding(&[voter], &[], &Placement::SINGLE));
         catalog.enable();
         let found = catalog.entry(0, UnixSeconds(1), catalog.found(catalog.topology()));
         catalog.apply(found).unwrap();

@@ -36,11 +36,7 @@ fn packed(messages: &[Message], codec: u8) -> Vec<u8> {
             .unwrap(),
         2 => out.extend(snappy(&plain)),
         3 => lz4_flex::frame::FrameEncoder::new(&mut out).auto_finish().write_all(&plain).unwrap(),
-        4 => ruzstd::encoding::compress(
-            &plain[..],
-            &mut out,
-            ruzstd::encoding::CompressionLevel::Fastest,
-        ),
+        4 => out.extend(zrip_encode::compress(&plain, 3).unwrap()),
         _ => {
             out.extend(b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01");
             for block in plain.chunks(plain.len().div_ceil(3)).map(snappy) {

@@ -184,15 +184,7 @@ impl Client {
     /// The held leases whose names start with `prefix`, by name. Other leases add no cost.
     #[doc(hidden)]
     pub async fn leases_with_prefix(&self, prefix: &str) -> Result<Vec<LeaseInfo>, LeaseError> {
-        match self.query(Request::LeasesWithPrefix(prefix.to_owned())).await {
-            // Release 0.1.1 does not know the request.
-            Err(CatalogError::Refused(it)) if it.check == Check::Invalid => {
-                let mut leases = self.leases().await?;
-                leases.retain(|it| it.name.starts_with(prefix));
-                Ok(leases)
-            }
-            result => Ok(result?),
-        }
+        Ok(self.query(Request::LeasesWithPrefix(prefix.to_owned())).await?)
     }
 
     async fn lease_command(

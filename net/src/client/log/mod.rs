@@ -189,12 +189,6 @@ impl Log {
         Ok(self.client.with_token(token).log(&self.name))
     }
 
-    /// Like [`Client::enqueue_message`], without looking up the name.
-    #[doc(hidden)]
-    pub async fn enqueue_message(&self, message: Message) -> Pending {
-        self.client.enqueue_in(self.queue(), &mut [message]).await
-    }
-
     async fn find_queue(&self) -> Result<Arc<LogQueue>, AppendError> {
         if let Some(queue) = self.queue() {
             return Ok(queue);
@@ -289,10 +283,17 @@ impl Log {
         self.discover().await?;
         self.client.trim(&self.name, before).await
     }
+}
+
+#[doc(hidden)]
+impl Log {
+    /// Like [`Client::enqueue_message`], without looking up the name.
+    pub async fn enqueue_message(&self, message: Message) -> Pending {
+        self.client.enqueue_in(self.queue(), &mut [message]).await
+    }
 
     /// Asks the catalog about an unknown name, because another client may just have created the log.
     /// Fails if no majority says whether it exists.
-    #[doc(hidden)]
     pub async fn discover(&self) -> Result<(), FetchError> {
         if self.client.group(&self.name).is_some() {
             return Ok(());

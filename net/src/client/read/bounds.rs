@@ -50,21 +50,6 @@ impl Client {
         Ok(ends.await?.end)
     }
 
-    /// Includes every append and transaction step acknowledged before this call.
-    #[doc(hidden)]
-    pub async fn ends(&self, log: GroupId) -> Result<Ends, FetchError> {
-        self.probe(log, ReadMode::Linearizable, Isolation::Uncommitted).await
-    }
-
-    /// The ends that the leader knows of, without asking its followers. The request starts at once.
-    #[doc(hidden)]
-    pub fn recent_ends(
-        &self,
-        log: GroupId,
-    ) -> impl Future<Output = Result<Ends, FetchError>> + Send + use<> {
-        self.probe(log, ReadMode::Committed, Isolation::Uncommitted)
-    }
-
     fn probe(
         &self,
         log: GroupId,
@@ -85,12 +70,6 @@ impl Client {
                 Err(error) => Err(error),
             }
         }
-    }
-
-    /// The bounds of a log's blocks, regardless of its kept log.
-    #[doc(hidden)]
-    pub async fn stored_bounds(&self, log: GroupId) -> Result<Bounds, FetchError> {
-        self.bounds_at(log, ReadMode::Linearizable, PAST_END).await
     }
 
     /// Only a fetch within the log reports all bounds. This one starts at once, and takes a single request if
@@ -114,6 +93,27 @@ impl Client {
                 };
             }
         }
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Includes every append and transaction step acknowledged before this call.
+    pub async fn ends(&self, log: GroupId) -> Result<Ends, FetchError> {
+        self.probe(log, ReadMode::Linearizable, Isolation::Uncommitted).await
+    }
+
+    /// The ends that the leader knows of, without asking its followers. The request starts at once.
+    pub fn recent_ends(
+        &self,
+        log: GroupId,
+    ) -> impl Future<Output = Result<Ends, FetchError>> + Send + use<> {
+        self.probe(log, ReadMode::Committed, Isolation::Uncommitted)
+    }
+
+    /// The bounds of a log's blocks, regardless of its kept log.
+    pub async fn stored_bounds(&self, log: GroupId) -> Result<Bounds, FetchError> {
+        self.bounds_at(log, ReadMode::Linearizable, PAST_END).await
     }
 }
 

@@ -66,8 +66,45 @@ impl Manifests {
 }
 
 impl Client {
+    /// The lowest offset that can be read. In a compacted log, its record may have been removed.
+    ///
+    /// # Errors
+    /// See [`FetchError`].
+    pub async fn start_offset(&self, log: &str) -> Result<u64, FetchError> {
+        let id = self.known_id(log)?;
+        let first = self.stored_bounds(id).await?.start;
+        match self.compacted_below(log, id, first).await? {
+            Some(it) => it.finish(compaction::start(&it, first)).await,
+            None => Ok(first),
+        }
+    }
+
+    /// Like [`compacted`](Self::compacted), but also finds a kept log that was only just created, and
+    /// has already taken the records below `first_offset`.
+    pub(in crate::client) async fn compacted_below(
+        &self,
+        log: &str,
+        id: GroupId,
+        first_offset: u64,
+    ) -> Result<Option<Compacted>, FetchError> {
+        if first_offset > 0 && !self.has_kept_log(log) {
+            // A client reports a trim only once it has the metadata that the nodes have announced.
+            match self.read_stored(id, ReadRequest::new(0, 0)).await {
+                Ok(_) | Err(FetchError::Trimmed { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self.compacted(log, id))
+    }
+
+    fn closed_count(&self) -> u64 {
+        self.shared().closed_count.load(Ordering::Relaxed)
+    }
+}
+
+#[doc(hidden)]
+impl Client {
     /// Reads from the log that has this name and id, or from its kept log. The first request starts at once.
-    #[doc(hidden)]
     pub fn read_page(
         &self,
         log: &str,
@@ -79,7 +116,6 @@ impl Client {
     }
 
     /// The same, but it reads no fragments of the main log.
-    #[doc(hidden)]
     pub fn read_incomplete(
         &self,
         log: &str,
@@ -134,7 +170,6 @@ impl Client {
 
     /// Like [`read_page`](Self::read_page), but a majority confirms that an offset is past the end. A new
     /// leader may not know the committed end yet. The caller decides whether to [complete](Self::complete) the page.
-    #[doc(hidden)]
     pub fn read_confirmed(
         &self,
         log: &str,
@@ -153,45 +188,9 @@ impl Client {
     }
 
     /// Whether a log can have gaps in its offsets, because compaction was ever turned on for it.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_kept_log(&self, log: &str) -> bool {
         self.group(&kept_name(log)).is_some()
-    }
-
-    /// The lowest offset that can be read. In a compacted log, its record may have been removed.
-    ///
-    /// # Errors
-    /// See [`FetchError`].
-    pub async fn start_offset(&self, log: &str) -> Result<u64, FetchError> {
-        let id = self.known_id(log)?;
-        let first = self.stored_bounds(id).await?.start;
-        match self.compacted_below(log, id, first).await? {
-            Some(it) => it.finish(compaction::start(&it, first)).await,
-            None => Ok(first),
-        }
-    }
-
-    /// Like [`compacted`](Self::compacted), but also finds a kept log that was only just created, and
-    /// has already taken the records below `first_offset`.
-    pub(in crate::client) async fn compacted_below(
-        &self,
-        log: &str,
-        id: GroupId,
-        first_offset: u64,
-    ) -> Result<Option<Compacted>, FetchError> {
-        if first_offset > 0 && !self.has_kept_log(log) {
-            // A client reports a trim only once it has the metadata that the nodes have announced.
-            match self.read_stored(id, ReadRequest::new(0, 0)).await {
-                Ok(_) | Err(FetchError::Trimmed { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(self.compacted(log, id))
-    }
-
-    fn closed_count(&self) -> u64 {
-        self.shared().closed_count.load(Ordering::Relaxed)
     }
 }
 

@@ -15,7 +15,7 @@ use ringwood_core::client::{
     Outline, Part,
 };
 use ringwood_core::compaction::Records;
-use ringwood_core::frame::v2::fetch::STRICT;
+use ringwood_core::frame::extension::fetch::STRICT;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::log::block::Block;
 use ringwood_core::log::time_index::TimeIndex;
@@ -171,9 +171,9 @@ impl Decode for Record {
     }
 }
 
+#[doc(hidden)]
 impl Client {
     /// A number for [`ReadRequest::reader`], which is never 0. The numbers repeat after 32,767 readers.
-    #[doc(hidden)]
     #[must_use]
     pub fn new_reader(&self) -> u16 {
         match self.handle.next_reader.fetch_add(1, Ordering::Relaxed) & !STRICT {
@@ -213,7 +213,6 @@ impl Client {
     }
 
     /// Sends a request to one log at once. It ignores kept logs, hides no aborted records, and reads no fragments.
-    #[doc(hidden)]
     pub fn read_stored(
         &self,
         log: GroupId,

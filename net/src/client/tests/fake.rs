@@ -189,7 +189,7 @@ impl Node {
                 Ok(_) => assembler.push(read.split().freeze()),
             }
             let mut then = Then::Continue;
-            while let Some(frame) = assembler.next().expect("a valid frame") {
+            while let Some(frame) = assembler.next_frame().expect("a valid frame") {
                 let message = frame.message().expect("a valid body");
                 let payload = frame.payload().contiguous();
                 let sum = frame.header.payload_sum;

@@ -83,6 +83,7 @@ impl Polled {
     }
 }
 
+#[doc(hidden)]
 impl Ring {
     /// Creates a ring in polled mode, with the kernel's thread pinned to `cpu`, if given.
     ///
@@ -90,7 +91,6 @@ impl Ring {
     ///
     /// # Errors
     /// As [`Ring::with_backend`]. A refused part is no error.
-    #[doc(hidden)]
     pub fn polled(
         options: &RingOptions,
         backend: IoBackend,
@@ -145,7 +145,6 @@ impl Ring {
     }
 
     /// The parts of polled mode that were active after setup. `None` if the ring is not polled.
-    #[doc(hidden)]
     #[must_use]
     pub fn poll_report(&self) -> Option<&PollReport> {
         self.polled.report.as_ref()

@@ -161,7 +161,7 @@ pub fn create<'a>(
                         "transactions may be in only some of their logs, because {}",
                         match excluded.has(KAFKA_GROUPS_LOG) {
                             true => "the log of groups is left out",
-                            false => "their coordinator runs release 0.1.2",
+                            false => "a commit of release 0.1.2 cannot be placed",
                         }
                     ));
                 }

@@ -63,7 +63,7 @@ pub async fn open(
         Failure::new(Exit::Refused, cause).fix(fix)
     })?;
     let (store, mut manifest) = (open(&folder).await?, Manifest::default());
-    let mut topology = Topology::fixed(&[], &[], &Placement::SINGLE);
+    let mut topology = Topology::founding(&[], &[], &Placement::SINGLE);
     for (group, mut it) in logs {
         manifest.logs.insert(group, find_objects(&store, group, &it, warnings).await?);
         Arc::make_mut(&mut it.log).restoring = None;

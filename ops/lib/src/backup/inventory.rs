@@ -9,12 +9,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwood_core::archive::{Chain, Error, Link, Objects};
 use ringwood_core::id::GroupId;
 
+use super::format_1;
 use super::manifest::{self, LogCopy, Manifest, object_path};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
 /// Manifests and footers that are read at a time.
-const MANIFEST_COUNT_MAX: usize = 8;
+pub(super) const MANIFEST_COUNT_MAX: usize = 8;
 const FOOTER_COUNT_MAX: usize = 32;
 
 pub struct Inventory<'a> {
@@ -100,7 +101,7 @@ impl<'a> Inventory<'a> {
                 stream::iter(&mut manifest.logs).map(|(group, it)| self.find_links(*group, it));
             return logs.buffer_unordered(FOOTER_COUNT_MAX).try_collect().await;
         }
-        let damage = match add_earlier_pieces(self.store, &self.names, manifest).await {
+        let damage = match format_1::add_earlier_pieces(self.store, &self.names, manifest).await {
             Err(failure) if failure.exit() != Exit::Unhealthy => return Err(failure),
             result => result.err().map(|it| it.cause().to_owned()),
         };
@@ -135,35 +136,4 @@ impl<'a> Inventory<'a> {
         self.previous.borrow_mut().extend(copy.links.windows(2).map(|it| (it[1].id, it[0])));
         Ok(())
     }
-}
-
-/// Adds the pieces of a format 1 manifest's ancestors, until all its logs are whole. `names` are all manifests.
-async fn add_earlier_pieces(
-    store: &Store,
-    names: &[String],
-    manifest: &mut Manifest,
-) -> Result<(), Failure> {
-    let (mut child, mut parent) = (manifest.name(), manifest.parent.clone());
-    let earlier = names[..names.partition_point(|it| *it < child)].iter();
-    let load = |name| async move { (name, Manifest::load(store, name).await) };
-    let earlier = stream::iter(earlier.rev().map(String::as_str)).map(load);
-    let mut earlier = earlier.buffered(MANIFEST_COUNT_MAX);
-    while !manifest.logs.values().all(LogCopy::is_whole) {
-        let Some(wanted) = &parent else {
-            return Err(store.damaged(&Manifest::path(&child), "lacks records"));
-        };
-        let loaded = match earlier.next().await {
-            Some((name, _)) if name > wanted.as_str() => continue,
-            Some((name, loaded)) if name == wanted => loaded?,
-            _ => return Err(store.damaged(&Manifest::path(wanted), "is missing")),
-        };
-        (child, parent) = (loaded.name(), loaded.parent);
-        for (group, earlier) in loaded.logs {
-            let copy = manifest.logs.get_mut(&group);
-            if let Some(copy) = copy.filter(|it| !it.is_whole() && it.first() == earlier.end) {
-                copy.pieces.splice(..0, earlier.pieces);
-            }
-        }
-    }
-    Ok(())
 }

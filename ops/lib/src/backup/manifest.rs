@@ -1,6 +1,5 @@
 //! A backup's manifest. It has the newest objects of each log, which link the earlier ones.
 //!
-//! One of format 1 instead names the backup before it, and lists the pieces that it adds.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,6 +12,7 @@ use ringwood_core::log::transactions::OpenTransaction;
 use ringwood_core::topology::Level;
 use serde::{Deserialize, Serialize};
 
+use super::format_1::{self, Piece};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
@@ -80,17 +80,6 @@ pub struct LogCopy {
     /// Why its links or pieces cannot be found.
     #[serde(skip)]
     pub damage: Option<String>,
-}
-
-/// Consecutive blocks of one log in a data object of format 1.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Piece {
-    pub(super) object: String,
-    pub(super) position: u64,
-    pub(super) size: u64,
-    pub(super) sum: u32,
-    pub(super) first: u64,
-    pub(super) end: u64,
 }
 
 /// The one field that every format has.
@@ -177,7 +166,7 @@ impl Manifest {
     /// What it lacks because it was written by an older release than its cluster's.
     pub fn omissions(&self) -> Option<&'static str> {
         let topology = self.catalog.as_ref()?.topology();
-        if self.format == 1 && topology.level >= Level::V3 {
+        if self.format == format_1::FORMAT && topology.level >= Level::V3 {
             return Some("ACLs, quotas and the settings of later releases");
         }
         (topology.level >= Level::V4 && topology.identity == 0).then_some("--heal-after")

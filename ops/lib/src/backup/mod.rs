@@ -19,6 +19,7 @@ pub mod archive;
 pub mod create;
 mod cut;
 pub mod exclude;
+mod format_1;
 pub mod from_archive;
 pub mod import;
 pub mod inventory;

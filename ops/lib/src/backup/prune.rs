@@ -10,6 +10,7 @@ use std::time::Duration;
 use ringwood_core::archive::Name;
 
 use super::exclude::Excluded;
+use super::format_1;
 use super::inventory::{Inventory, Sizes};
 use super::manifest::{self, Manifest, time_of};
 use super::previous::now;
@@ -231,8 +232,8 @@ impl Needs {
         for (group, copy) in &manifest.logs {
             self.objects.extend(copy.objects(*group).map(|(name, _)| name));
             if copy.damage.is_some() {
-                self.folders.insert(if manifest.format == 1 {
-                    "data".into()
+                self.folders.insert(if manifest.format == format_1::FORMAT {
+                    format_1::FOLDER.into()
                 } else {
                     group.0.to_string()
                 });

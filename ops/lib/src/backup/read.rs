@@ -9,16 +9,15 @@ use futures_util::stream::{self, LocalBoxStream};
 use ringwood_core::archive::Link;
 use ringwood_core::bugs::{self, Bug};
 use ringwood_core::catalog::Catalog;
-use ringwood_core::client::Fetched;
-use ringwood_core::frame::sum::{Sum, crc32c};
-use ringwood_core::id::{GroupId, Offset};
+use ringwood_core::frame::sum::crc32c;
+use ringwood_core::id::GroupId;
 use ringwood_core::log::block::{self, Block};
 use ringwood_core::topology::main_name;
 
 use super::exclude::topic_of;
 use super::from_archive::SKIP_DAMAGE;
 use super::inventory::Inventory;
-use super::manifest::{self, Manifest, Piece, object_path};
+use super::manifest::{self, Manifest, object_path};
 use super::store::Store;
 use crate::cli::exit::{Exit, Failure};
 
@@ -125,27 +124,13 @@ impl Backup {
             .ok_or_else(|| self.lost(group, &name, is_whole, link.first..link.end))
     }
 
-    async fn read_piece(&self, group: GroupId, piece: &Piece) -> Result<Bytes, Failure> {
-        let range = piece.position..piece.position + piece.size;
-        let fetched = Fetched {
-            blocks: self.store.get_range(&piece.object, range).await?,
-            first_offset: Offset(piece.first),
-            end_offset: Offset(piece.end),
-        };
-        let (blocks, mut sum) =
-            (fetched.checked(group, Offset(piece.first)).unwrap_or_default(), Sum::new());
-        for block in &blocks {
-            sum.update(&block.header().sum.to_le_bytes());
-        }
-        let end = blocks.last().map(|it| it.header().next_offset().0);
-        if (end, sum.value()) == (Some(piece.end), piece.sum) {
-            return Ok(fetched.blocks);
-        }
-        let is_whole = fetched.blocks.len() as u64 == piece.size;
-        Err(self.lost(group, &piece.object, is_whole, piece.first..piece.end))
-    }
-
-    fn lost(&self, group: GroupId, object: &str, is_whole: bool, offsets: Range<u64>) -> Failure {
+    pub(super) fn lost(
+        &self,
+        group: GroupId,
+        object: &str,
+        is_whole: bool,
+        offsets: Range<u64>,
+    ) -> Failure {
         let state = if is_whole { "corrupt" } else { "missing or truncated" };
         let what = format!("is {state}: it held offsets {} to {}", offsets.start, offsets.end - 1);
         self.damaged(group, self.store.damaged(object, &what).cause())

@@ -32,7 +32,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Whether it has a commit that cannot be placed, because the coordinator runs release 0.1.2.
+    /// Whether it has a commit that cannot be placed, because release 0.1.2 wrote it.
     pub(super) fn is_uncertain(&self) -> bool {
         self.markers.iter().any(|(_, it)| it.is_commit && it.ticket.position().is_none())
     }

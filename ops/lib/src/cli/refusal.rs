@@ -84,7 +84,7 @@ pub fn of_config(error: &ConfigError) -> Failure {
         ConfigError::Damaged { .. } => refused(error)
             .fix("correct the file; only addresses may be edited, and --voters can override them"),
         // These messages include their own fix.
-        ConfigError::Io { error: io, .. } if io.kind() == ErrorKind::Other => refused(error),
+        ConfigError::Unusable { .. } => refused(error),
         ConfigError::Io { error: io, .. } if io.kind() == ErrorKind::PermissionDenied => {
             refused(error).fix(permission_fix())
         }
@@ -96,11 +96,8 @@ pub fn of_config(error: &ConfigError) -> Failure {
             }
             _ => "use a writable directory",
         }),
-        ConfigError::Name { .. }
-        | ConfigError::Twice { .. }
-        | ConfigError::NotVoter { .. }
-        | ConfigError::Address { .. }
-        | ConfigError::Count { .. } => refused(error),
+        // The layout is invalid.
+        _ => refused(error),
     }
 }
 

@@ -254,7 +254,7 @@ fn flush_lines(at: u64, flush: &FlushPiece, records: bool) -> Vec<Line> {
     let header = &flush.header;
     let mut line = Line::new(at, "flush")
         .wide("lsn", header.lsn.0)
-        .wide("life", header.life)
+        .wide("life", header.generation)
         .wide("sequence", header.sequence)
         .with("size", header.size)
         .with("items", header.item_count)
@@ -284,14 +284,14 @@ fn flush_lines(at: u64, flush: &FlushPiece, records: bool) -> Vec<Line> {
 fn item_line(at: u64, item: &ItemPiece) -> Line {
     let mut line = match &item.item {
         Ok(ItemSeen::Block(header)) => block_line(at, header),
-        Ok(ItemSeen::HardState { group, hard, doubt }) => {
+        Ok(ItemSeen::HardState { group, hard, possible_loss }) => {
             let mut line =
                 Line::new(at, "hard-state").with("group", group.0).wide("term", hard.term.0);
             if let Some(vote) = hard.vote {
                 line = line.with("vote", format!("{:016x}", vote.0));
             }
-            if doubt.is_any() {
-                line = line.with("doubts", doubt.to_string());
+            if possible_loss.is_any() {
+                line = line.with("doubts", possible_loss.to_string());
             }
             line
         }

@@ -66,7 +66,7 @@ impl Journal {
     /// Whether a node has ever written to this journal. An unreadable journal counts as written.
     pub fn has_run(&self, directory: &Directory) -> Result<bool, Failure> {
         let has_written = match &self.recovered {
-            Some(recovered) => recovered.journal.life() > 0,
+            Some(recovered) => recovered.journal.generation() > 0,
             None => !self.bad.is_empty(),
         };
         Ok(has_written || !directory.groups()?.is_empty())

@@ -70,7 +70,7 @@ impl Log {
         groups.dedup();
         // Skip deleted logs: the next start removes their remaining files.
         groups.retain(|group| {
-            !directory.topology.as_ref().is_some_and(|it| it.has_catalog() && it.is_deleted(*group))
+            !directory.topology.as_ref().is_some_and(|it| it.is_founded() && it.is_deleted(*group))
         });
         groups.into_iter().map(|group| Self::read(directory, recovered, group)).collect()
     }

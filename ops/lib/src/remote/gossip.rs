@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringwood_core::frame::v2::{MemberStatus, Members};
+use ringwood_core::frame::extension::{MemberStatus, Members};
 use ringwood_core::gossip::State;
 use ringwood_core::id::ClusterId;
 use ringwood_net::client::{Connection, ConnectionError};

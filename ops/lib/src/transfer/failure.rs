@@ -29,7 +29,6 @@ pub fn append_failure(what: &str, error: AppendError) -> Failure {
         | AppendError::StaleEpoch { .. } => {
             "correct --sequence, or start a higher --epoch at --sequence 0"
         }
-        AppendError::NotUpgraded => "update every node, then run 'ringwood cluster upgrade'",
         AppendError::EmptyBatch => "give at least one record on stdin",
         AppendError::BatchTooLarge => "split the input into several batches",
         AppendError::KeyTooLarge | AppendError::HeadersTooLarge => {

@@ -10,7 +10,7 @@ use ringwood_ops::cli::flags::Global;
 use ringwood_ops::cli::output::Wide;
 use ringwood_ops::cli::signals;
 use ringwood_ops::cli::units::{parse_age, parse_duration, parse_rate, show_size};
-use ringwood_ops::remote::connect::{self, catalog_failure};
+use ringwood_ops::remote::connect::{self};
 use serde_json::json;
 
 use super::{Ask, Flags, overview, parse_optional, print, topic_defaults, wait_until};
@@ -81,17 +81,18 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                     delay.map_or("off".into(), |it| humantime::format_duration(it).to_string())
                 });
             let limit = it.move_rate_limit.map_or("off".into(), |it| show_size(it) + "/s");
-            // A node of release 0.1.1 does not report its level.
-            let level = it.level.max(it.has_catalog.into());
-            let upgrade =
-                if level < Level::LATEST.0 { "; see 'ringwood cluster upgrade'" } else { "" };
+            let level = it.level;
+            let upgrade = if (Level::OLDEST..Level::LATEST).contains(&Level(level)) {
+                "; see 'ringwood cluster upgrade'"
+            } else {
+                ""
+            };
             let document = json!({ "schema": "ringwood.cluster/v1", "name": name, "catalog": it.has_catalog, "level": level, "shards": it.shards, "replace_dead_after": delay, "heal_after": heal_after, "move_rate_limit": it.move_rate_limit.map(Wide), "archive": it.archive, "archive_grace": grace, "topic_defaults": topic_defaults::json(it.topic_defaults) });
-            let catalog = if it.has_catalog { "yes" } else { "no" };
             print(
                 global,
                 &document,
                 &format!(
-                    "cluster: {name}\ncatalog: {catalog}\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\narchive-grace: {grace}\n{}",
+                    "cluster: {name}\ncatalog: yes\nfeature level: {level}{upgrade}\nshards: {}\nreplace-dead-after: {delay}\nheal-after: {heal_after}\nmove-rate-limit: {limit}\narchive: {}\narchive-grace: {grace}\n{}",
                     it.shards,
                     it.archive.as_deref().unwrap_or("none"),
                     topic_defaults::text(it.topic_defaults)
@@ -130,14 +131,8 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
                 defaults.change()?,
             ];
             let mut changes = Vec::from_iter(changes.into_iter().flatten());
-            if changes.len() > 1 && client.level().await.map_err(catalog_failure)? >= Level::V5 {
+            if changes.len() > 1 {
                 changes = vec![Change::Several(changes)];
-            }
-            // Older nodes take one at a time, so check the others before the first.
-            for change in changes.iter().skip(1) {
-                if *change != Change::TakeOverArchive {
-                    client.plan(change).await.map_err(catalog_failure)?;
-                }
             }
             let can_delete = take_over_archive || abandon_archive || archive_grace.is_some();
             // The number of shards cannot be lowered again.
@@ -157,22 +152,7 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             Ok(Exit::Ok)
         }
         Subcommand::Upgrade(flags) => {
-            let is_applied = !flags.dry_run;
-            let exit = flags.run(&client, Change::Upgrade, Ask::Always, global).await?;
-            // A leader of an older release has upgraded to the last level that it knows.
-            if is_applied
-                && overview(&client)
-                    .await
-                    .is_ok_and(|it| it.problem.is_none() && it.level < Level::LATEST.0)
-            {
-                let cause = format!(
-                    "the feature level stays below {}, because the catalog's leader runs an older release",
-                    Level::LATEST.0
-                );
-                return Err(Failure::new(Exit::Unknown, cause)
-                    .fix("run this release on every node, and repeat the command"));
-            }
-            Ok(exit)
+            flags.run(&client, Change::Upgrade, Ask::Always, global).await
         }
     }
 }

@@ -159,7 +159,7 @@ pub(super) async fn add(client: &Client, change: &Change, plan: &mut Plan) {
         Change::SetShards(_) => {
             return plan.warnings.push(
                 "a node with too few --cpus for them leaves the new shards unpinned, and one with too little \
-                 --memory exceeds it; if it runs release 0.1.3 or earlier, it does not start again"
+                 --memory exceeds it"
                     .into(),
             );
         }

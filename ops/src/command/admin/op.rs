@@ -136,10 +136,6 @@ pub(crate) fn progress(it: &Operation) -> String {
     for wait in it.waits.iter().take(WAIT_COUNT_SHOWN) {
         text += &format!("; waiting for {}", wait.text);
     }
-    // A node of release 0.1.1 reports only this.
-    if it.waits.is_empty() && !it.waiting_for.is_empty() {
-        text += &format!("; waiting for {}, which is unreachable", it.waiting_for.join(", "));
-    }
     text
 }
 

@@ -1,6 +1,5 @@
 //! `log move`: moves one replica of a log to another node.
 
-use ringwood_core::topology::Level;
 use ringwood_net::client::admin::{Change, MemberState};
 use ringwood_ops::cli::exit::{Exit, Failure};
 use ringwood_ops::cli::flags::{Global, parse_log_name, parse_name};
@@ -64,16 +63,5 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     if let Some(cause) = cause {
         return Err(refused(cause, &describe));
     }
-    if overview.level >= Level::V5.0 {
-        let change = Change::MoveReplica(log, old, new);
-        return flags.run(&client, change, Ask::Always, global).await;
-    }
-    let nodes = view.voters.iter().map(|it| if *it == old { new } else { *it });
-    let change = Change::Reassign([(log, nodes.collect())].into());
-    let mut plan = client.plan(&change).await.map_err(catalog_failure)?;
-    plan.summary = summary;
-    let warning = "below feature level 5, this is a manual assignment, which also sets the log's wanted count and preferred leader";
-    plan.warnings.push(warning.into());
-    let done = async { Ok(()) };
-    flags.commit(&client, change, plan, Ask::Always, global, done).await
+    flags.run(&client, Change::MoveReplica(log, old, new), Ask::Always, global).await
 }

@@ -121,8 +121,9 @@ impl FileReport {
                 let first = self.first_lsn.map_or(header.lsn.0, |lsn| lsn.0.min(header.lsn.0));
                 let end = self.end_lsn.map_or(0, |lsn| lsn.0).max(header.end().0);
                 (self.first_lsn, self.end_lsn) = (Some(Wide(first)), Some(Wide(end)));
-                let [min, max] = self.lives.unwrap_or([Wide(header.life); 2]);
-                self.lives = Some([Wide(min.0.min(header.life)), Wide(max.0.max(header.life))]);
+                let [min, max] = self.lives.unwrap_or([Wide(header.generation); 2]);
+                self.lives =
+                    Some([Wide(min.0.min(header.generation)), Wide(max.0.max(header.generation))]);
                 for item in flush.items.iter().filter_map(|item| item.item.as_ref().ok()) {
                     match item {
                         ItemSeen::Block(header) => {

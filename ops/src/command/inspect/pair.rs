@@ -26,7 +26,8 @@ pub(super) struct PairReport {
     /// A crash can damage one of the two sectors.
     damaged_sectors: Vec<usize>,
     /// The latest journal generation in the file.
-    life: Option<Wide>,
+    #[serde(rename = "life")]
+    generation: Option<Wide>,
     /// `persist` only: the journal was durable up to this position.
     durable_through: Option<PlaceReport>,
     /// `pins` only: the node's own starts, latest first.
@@ -40,13 +41,14 @@ pub(super) struct PairReport {
 
 #[derive(Debug, Serialize)]
 struct StartReport {
-    life: Wide,
+    #[serde(rename = "life")]
+    generation: Wide,
     number: String,
 }
 
 impl StartReport {
     fn of(start: &Start) -> Self {
-        Self { life: Wide(start.life), number: format!("{:016x}", start.number) }
+        Self { generation: Wide(start.generation), number: format!("{:016x}", start.number) }
     }
 }
 
@@ -77,7 +79,7 @@ pub(super) fn read(path: &Path, file: &OpenFile) -> Option<PairReport> {
         size: Wide(file.size),
         node_tag: None,
         damaged_sectors: Vec::new(),
-        life: None,
+        generation: None,
         durable_through: None,
         starts: Vec::new(),
         voters: Vec::new(),
@@ -107,7 +109,7 @@ impl PairReport {
             let Ok((pins, _)) = Pins::newest(bytes, tag) else {
                 return false;
             };
-            self.life = Some(Wide(pins.life()));
+            self.generation = Some(Wide(pins.generation()));
             self.starts = pins.starts.iter().map(StartReport::of).collect();
             self.voters = voters(path, &pins.pins);
             self.diverged = pins.stopped.into_iter().collect();
@@ -115,7 +117,7 @@ impl PairReport {
         } else {
             let damaged = PersistRecord::damaged_sectors(bytes, tag);
             if let Some((record, _)) = PersistRecord::newest(bytes, tag) {
-                self.life = Some(Wide(record.life));
+                self.generation = Some(Wide(record.generation));
                 self.durable_through = Some(PlaceReport::of(record.durable_through));
             } else if !damaged.is_empty() {
                 return false;
@@ -161,17 +163,17 @@ pub(super) fn page(report: &PairReport) -> String {
     if let [sector] = report.damaged_sectors[..] {
         page.push_str(&format!("  {}\n", describe_torn_sector(sector)));
     }
-    if let (Some(Wide(life)), Some(place)) = (report.life, &report.durable_through) {
+    if let (Some(Wide(generation)), Some(place)) = (report.generation, &report.durable_through) {
         let PlaceReport { lsn, file, byte } = place;
         page.push_str(&format!(
-            "  up to lsn {} ({file} at {}), in generation {life}\n",
+            "  up to lsn {} ({file} at {}), in generation {generation}\n",
             lsn.0, byte.0
         ));
     }
     if let (Some(first), Some(last)) = (report.starts.first(), report.starts.last()) {
         page.push_str(&format!(
             "  starts recorded for generations {} to {}, latest start id {}\n",
-            last.life.0, first.life.0, first.number
+            last.generation.0, first.generation.0, first.number
         ));
     }
     if !report.diverged.is_empty() {
@@ -184,8 +186,8 @@ pub(super) fn page(report: &PairReport) -> String {
     if !report.voters.is_empty() {
         let mut table = output::table(&["VOTER", "INCARNATION", "LIFE", "START"]);
         for VoterReport { voter, incarnation, start } in &report.voters {
-            let life = start.life.0.to_string();
-            table.add_row([voter, incarnation, &life, &start.number]);
+            let generation = start.generation.0.to_string();
+            table.add_row([voter, incarnation, &generation, &start.number]);
         }
         page.push('\n');
         page.push_str(&output::table_text(&mut table));

@@ -3,11 +3,10 @@
 use std::process::Stdio;
 use std::time::Instant;
 
-use ringwood_testing::{Fleet, HANG_TIMEOUT, Served, current, pid_of};
+use ringwood_testing::{Fleet, HANG_TIMEOUT, Served, pid_of};
 use rustix::process::{Signal, kill_process};
 
 use super::stores::Location;
-use crate::compat::release;
 
 fn verify_all(fleet: &Fleet) -> usize {
     let ids = fleet.run("backup list b");
@@ -89,27 +88,4 @@ fn the_last_backup_of_an_excluded_log_stays_until_it_is_given_up() {
     fleet.run("backup create b --exclude t");
     fleet.run(prune);
     assert_eq!(verify_all(&fleet), 1);
-}
-
-#[test]
-fn backups_of_the_last_release_stay_until_none_needs_them() {
-    let Some(old) = release("0.1.2") else { return };
-    let mut fleet = Fleet::start_with(&old, 1, "--logs a");
-    for binary in [&old, &old, current()] {
-        fleet.binary = binary.into();
-        fleet.feed("append a", "x\n");
-        fleet.run("backup create b");
-    }
-    fleet.run("backup prune b --keep 2 --yes");
-    assert_eq!(verify_all(&fleet), 3);
-    let id = fleet.run("backup list b").lines().nth(1).unwrap().to_owned();
-    let restore = format!("backup restore-log b a --as c --id {id}");
-    fleet.fails(5, &restore, "level 3");
-    fleet.kill("n1");
-    fleet.serve("n1", "");
-    fleet.change("cluster upgrade");
-    fleet.run(&restore);
-    assert_eq!(fleet.run("read c"), "x\nx\n");
-    fleet.run("backup prune b --keep 1 --yes");
-    assert_eq!((verify_all(&fleet), fleet.dir("b").list("data").len()), (1, 0));
 }

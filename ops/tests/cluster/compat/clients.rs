@@ -7,13 +7,13 @@ use ringwood_testing::{
 };
 use serde_json::Value;
 
-use super::{assert_log, lines, release, released, trim};
-use crate::security::{issue_node, secure_fleet};
+use super::{NEWEST, assert_log, lines, release, trim};
+use crate::security::issue_node;
 
 /// Arguments, the exit code, and a part of the output.
 type Verb = (&'static str, i32, &'static str);
 
-const VERBS_OF_0_1_1: &[Verb] = &[
+const VERBS: &[Verb] = &[
     ("log create c --replicas 2 --wait", 0, r#""state":"done""#),
     ("log create c", 5, "exists"),
     ("log alter c --replicas 3 --retain-for 1d --yes --wait", 0, r#""logs_moved":1"#),
@@ -42,9 +42,6 @@ const VERBS_OF_0_1_1: &[Verb] = &[
     ("member history", 0, "drain n1"),
     ("gossip members", 0, "alive"),
     ("consumer list", 0, r#""groups":[]"#),
-];
-
-const VERBS_OF_0_1_3: &[Verb] = &[
     ("log create d --compact --max-record-size 4MiB --wait", 0, r#""state":"done""#),
     ("append d --count 1 --size 2MiB --key k", 0, r#""last":"0""#),
     ("log describe d", 0, "4194304"),
@@ -54,9 +51,6 @@ const VERBS_OF_0_1_3: &[Verb] = &[
     ("topic list", 0, r#""name":"t""#),
     ("topic delete t --yes", 0, r#""state":"done""#),
     ("consumer list", 0, r#""groups":[]"#),
-];
-
-const VERBS_OF_0_1_4: &[Verb] = &[
     ("cluster set --heal-after 1h", 0, r#""state":"done""#),
     ("cluster show", 0, r#""heal_after":"1h""#),
     ("user grant bob describe --topics t --exact", 0, r#""state":"done""#),
@@ -65,10 +59,10 @@ const VERBS_OF_0_1_4: &[Verb] = &[
 ];
 
 /// Runs the client verbs of one binary against three nodes of another. Returns the documents that
-/// `verbs` print.
-fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> Vec<Value> {
+/// the verbs print.
+fn use_cluster(client: &str, server: &str) -> Vec<Value> {
     let home = tempdir();
-    let nodes = Nodes::init(server, home.path(), 3, &format!("--logs a,b {init_args}"));
+    let nodes = Nodes::init(server, home.path(), 3, "--logs a,b --shards 2");
     let mut served = nodes.serve_all(server, "--spin never");
     nodes.await_health(client);
     for (log, size) in [("a", 10), ("b", 5_000)] {
@@ -91,7 +85,7 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
         document_of(verb, client, &output)
     };
     let (of_users, others): (Vec<_>, Vec<_>) =
-        verbs.iter().partition(|it| it.0.starts_with("user "));
+        VERBS.iter().partition(|it| it.0.starts_with("user "));
     let mut documents = Vec::from_iter(others.into_iter().map(run));
     documents.extend(manage_users(client, server, &of_users));
 
@@ -108,9 +102,6 @@ fn use_cluster(client: &str, server: &str, init_args: &str, verbs: &[Verb]) -> V
 
 /// Runs verbs that need a node with TLS.
 fn manage_users(client: &str, server: &str, verbs: &[&Verb]) -> Vec<Value> {
-    if verbs.is_empty() {
-        return Vec::new();
-    }
     let mut fleet = Fleet::init_with(server, 1, "--logs a");
     fleet.run("cert init");
     issue_node(&fleet, "n1");
@@ -157,72 +148,9 @@ fn assert_keeps_fields(old: &Value, new: &Value) {
 }
 
 #[test]
-fn the_0_1_0_client_works_against_new_nodes() {
-    let Some(old) = &released() else { return };
-    use_cluster(old, current(), "", &[]);
-    use_cluster(old, current(), "--shards 2", &[]);
-}
-
-#[test]
-fn the_new_client_works_against_0_1_0_nodes() {
-    let Some(old) = &released() else { return };
-    use_cluster(current(), old, "", &[]);
-}
-
-#[test]
-fn the_0_1_1_client_and_nodes_work_with_new_ones() {
-    work_both_ways("0.1.1", VERBS_OF_0_1_1);
-}
-
-#[test]
-fn the_0_1_2_client_and_nodes_work_with_new_ones() {
-    work_both_ways("0.1.2", VERBS_OF_0_1_1);
-}
-
-#[test]
-fn the_0_1_3_client_and_nodes_work_with_new_ones() {
-    work_both_ways("0.1.3", &[VERBS_OF_0_1_1, VERBS_OF_0_1_3].concat());
-}
-
-#[test]
-fn the_0_1_4_client_and_nodes_work_with_new_ones() {
-    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
-    work_both_ways("0.1.4", &verbs.concat());
-}
-
-#[test]
-fn the_0_1_5_client_and_nodes_work_with_new_ones() {
-    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
-    work_both_ways("0.1.5", &verbs.concat());
-}
-
-#[test]
-fn the_0_1_6_client_and_nodes_work_with_new_ones() {
-    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
-    work_both_ways("0.1.6", &verbs.concat());
-}
-
-#[test]
-fn the_0_1_7_client_and_nodes_work_with_new_ones() {
-    let verbs = [VERBS_OF_0_1_1, VERBS_OF_0_1_3, VERBS_OF_0_1_4];
-    work_both_ways("0.1.7", &verbs.concat());
-}
-
-fn work_both_ways(version: &str, verbs: &[Verb]) {
-    let Some(old) = &release(version) else { return };
-    let by_old = use_cluster(old, current(), "--shards 2", verbs);
-    let by_new = use_cluster(current(), old, "--shards 2", verbs);
+fn the_client_and_the_nodes_of_the_last_release_work_with_new_ones() {
+    let Some(old) = &release(NEWEST) else { return };
+    let by_old = use_cluster(old, current());
+    let by_new = use_cluster(current(), old);
     assert_keeps_fields(&by_old.into(), &by_new.into());
-}
-
-#[test]
-fn the_0_1_1_client_lists_users_that_have_grants_on_transactions() {
-    let Some(old) = &release("0.1.1") else { return };
-    let mut fleet = secure_fleet(1, "--logs a", "");
-    fleet.run("user grant bob append --logs orders* --transactions billing*");
-    let by_new = fleet.run("user list");
-    fleet.binary = old.clone();
-    let by_old = fleet.run("user list");
-    assert!(by_old.contains("orders") && !by_old.contains("billing"), "{by_old}");
-    assert!(by_new.contains("orders") && by_new.contains("billing"), "{by_new}");
 }

@@ -1,12 +1,9 @@
 //! Compatibility with the released binaries, which `.ci/build-released` builds from git history.
 
 mod clients;
-mod clocks;
 mod data;
 mod features;
-mod grants;
-mod level_3;
-mod level_6;
+mod rollback;
 mod upgrade;
 
 use std::ops::Range;

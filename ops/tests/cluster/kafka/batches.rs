@@ -1,20 +1,17 @@
 //! Batches are stored and served as they were sent, and native readers see their records.
 
-use std::io::BufReader;
-use std::process::Stdio;
-
 use flate2::Compression;
 use kafka_protocol::ResponseError as Code;
 use ringwood_core::log::block::batch::seal;
 use ringwood_testing::kafka::batches::{COUNT, compressed, send, value};
 use ringwood_testing::kafka::fetch;
-use ringwood_testing::{Served, command, current, next_line, succeed};
 
 use super::Brokers;
-use crate::compat::release;
+use ringwood_core::frame::code::ReadMode;
+use ringwood_testing::wire::Wire;
 
 #[test]
-fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
+fn a_compressed_batch_is_served_as_sent_and_native_clients_read_its_records() {
     let mut brokers = Brokers::start(1, "");
     let mut raw = brokers.connect("n1");
     raw.create("t", 1, 1, &[]);
@@ -43,18 +40,20 @@ fn a_compressed_batch_is_served_as_sent_and_every_release_reads_its_records() {
     }
 
     let expected: Vec<_> = (0..3 * COUNT).map(value).chain(["native".into()]).collect();
-    let endpoints = brokers.fleet.endpoints().join(",");
-    for binary in [Some(current().into()), release("0.1.1"), release("0.1.0")].iter().flatten() {
-        let client = |args| command(binary, &format!("{args} --endpoints {endpoints}"));
-        let read = succeed(&mut client("read t-0 --from 2999"), "");
-        assert!(read.lines().eq(&expected[2999..]), "{binary}");
-        let tail = client("tail t-0 --from 0").stdout(Stdio::piped()).spawn();
-        let mut tail = Served(tail.unwrap());
-        let mut lines = BufReader::new(tail.0.stdout.take().unwrap());
-        assert!(expected.iter().all(|it| *it == next_line(&mut lines)), "{binary}");
-        if !binary.ends_with("0.1.0") {
-            let read = succeed(&mut client("read t-0 --from 8999 -o json"), "");
-            assert!(read.contains(r#""key":"key""#) && read.contains("9999"), "{read}");
-        }
+    let fleet = &brokers.fleet;
+    assert!(fleet.run("read t-0 --from 2999").lines().eq(&expected[2999..]));
+    let read = fleet.run("read t-0 --from 8999 -o json");
+    assert!(read.contains(r#""key":"key""#) && read.contains("9999"), "{read}");
+    // A client of wire version 2 gets plain records.
+    let mut wire = Wire::greet(&fleet.addresses[&fleet.leader_of("t-0")]);
+    let mut values = Vec::new();
+    while values.len() < expected.len() {
+        let from = values.len() as u64;
+        wire.fetch(1, from, ReadMode::Committed);
+        let (_, found) = wire.fetched();
+        let records = found.records.into_iter().filter(|(offset, _)| *offset >= from);
+        values.extend(records.map(|(_, value)| String::from_utf8(value).unwrap()));
+        assert!(values.len() as u64 > from, "no record at {from}");
     }
+    assert!(values == expected);
 }

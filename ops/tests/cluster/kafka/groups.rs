@@ -13,7 +13,7 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::{DescribeGroupsRequest, LeaveGroupRequest, OffsetFetchRequest};
 use ringwood_testing::kafka::member::{Member, coordinates, listed, result};
 use ringwood_testing::kafka::{Raw, text};
-use ringwood_testing::{Fleet, Nodes, current, eventually, tempdir, unused_address, wait_for};
+use ringwood_testing::{Fleet, current, eventually, unused_address, wait_for};
 
 use super::Brokers;
 
@@ -176,34 +176,4 @@ fn one_user_cannot_take_all_the_memory_for_groups() {
     assert_eq!(other.commit(9, "t", 1), Ok(()));
     other.send_join();
     assert_eq!(other.receive_join(), Err(Code::MemberIdRequired));
-}
-
-#[test]
-fn this_release_and_the_previous_one_take_over_each_others_groups() {
-    let Some(released) = crate::compat::release("0.1.1") else {
-        return;
-    };
-    let (home, broker) = (tempdir(), unused_address());
-    let nodes = Nodes::init(&released, home.path(), 1, "--logs t-0,u-0");
-    let serve = |binary| {
-        let served = nodes.serve(binary, 0, &format!("--spin never --kafka {broker}"));
-        nodes.await_health(binary);
-        (served, Member::new(Raw::connect(&broker), "g", Some("a")))
-    };
-    let (served, mut old) = serve(&released);
-    old.join_version = 7;
-    old.join_and_sync("kept");
-    old.commit(8, "t", 1).and(old.commit(8, "u", 2)).unwrap();
-    served.end();
-
-    let (served, mut new) = serve(current());
-    assert_eq!(new.offsets(), ["t=1", "u=2"]);
-    assert_eq!(new.join_and_sync("ignored"), "kept");
-    new.commit(9, "t", 3).and(new.delete_offset("u")).unwrap();
-    served.end();
-
-    let (_served, tool) = serve(&released);
-    (old.raw, new.raw) = (Raw::connect(&broker), tool.raw);
-    assert_eq!((new.heartbeat(), new.offsets()), (Ok(()), vec!["t=3".into()]));
-    assert_eq!(old.heartbeat(), Err(Code::FencedInstanceId));
 }

@@ -12,14 +12,11 @@ use ringwood_net::client::TransactionStep::{self, Abort, Begin, Commit};
 use ringwood_net::client::{Batch, Client, Ticket};
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, encode, fetch, record, records, text};
-use ringwood_testing::{
-    HANG_TIMEOUT, Served, command, eventually, feed, next_line, stderr, succeed, unused_address,
-};
+use ringwood_testing::{HANG_TIMEOUT, Served, eventually, feed, next_line, stderr, unused_address};
 use tokio::runtime::Runtime;
 
 use super::Brokers;
 use super::compaction::consume;
-use crate::compat::release;
 
 /// Writes transactions to partition 0 of topic `t`.
 struct Writer {
@@ -258,10 +255,6 @@ fn native_readers_get_committed_records_unless_they_ask_for_all() {
     assert_eq!(fleet.run("read t-0 --uncommitted"), all);
     let marker = fleet.run("read t-0 --uncommitted --from 5 -o json");
     assert!(marker.contains("ringwood.transaction"), "{marker}");
-    let read = format!("read t-0 --endpoints {}", fleet.endpoints()[0]);
-    for binary in [release("0.1.1"), release("0.1.0")].iter().flatten() {
-        assert_eq!(succeed(&mut command(binary, &read), ""), all, "{binary}");
-    }
 
     brokers.fleet.kill("n1");
     brokers.fleet.run("verify n1");

@@ -6,12 +6,11 @@ use kafka_protocol::records::Record;
 use ringwood_net::client::{ReadRequest, StoredMessage};
 use ringwood_testing::http::{get_json, scrape};
 use ringwood_testing::kafka::{Raw, batches, encode, fetch, record, records};
-use ringwood_testing::{Fleet, current, eventually, feed, runtime, stderr, unused_address};
+use ringwood_testing::{Fleet, eventually, feed, runtime, unused_address};
 use serde_json::json;
 
 use super::Brokers;
 use super::topics::settings;
-use crate::compat::release;
 use crate::model::data::compress;
 
 /// Text that compresses by only a quarter.
@@ -39,18 +38,6 @@ fn values(raw: &mut Raw, topic: &str, offsets: &[i64]) -> Vec<Vec<Bytes>> {
     partitions.map(values).collect()
 }
 
-/// A released client prints the records before a large one, and then names the cause.
-fn assert_released_clients_stop(fleet: &mut Fleet, log: &str) {
-    for old in ["0.1.0", "0.1.1", "0.1.2"].into_iter().filter_map(release) {
-        fleet.binary = old;
-        let output = fleet.output(&format!("read {log}"));
-        let is_clear = stderr(&output).contains("a record is above the size limit");
-        assert!(is_clear && !output.status.success(), "{}", stderr(&output));
-        assert_eq!(output.stdout, b"small\n");
-    }
-    fleet.binary = current().into();
-}
-
 #[test]
 fn large_records_pass_through_every_feature() {
     let http = unused_address();
@@ -67,7 +54,6 @@ fn large_records_pass_through_every_feature() {
     assert_eq!(send(raw, "usual", record(row.clone()), 0), too_large);
     let usual = format!("small\nwide\n{repeated}\n");
     assert!(fleet.run("read usual-0") == usual);
-    assert_released_clients_stop(fleet, "usual-0");
     raw.create("copy", 1, 1, &[]);
     let lines = fleet.run("topic consume usual -c 2 -o json");
     fleet.feed("topic produce copy --input json", &lines.repeat(2));
@@ -83,7 +69,6 @@ fn large_records_pass_through_every_feature() {
     let largest = noise(2, 24 << 20);
     fleet.feed("append t-0", &format!("small\n{largest}\n"));
     fleet.feed("topic produce t --partition 1", &row);
-    assert_released_clients_stop(fleet, "t-0");
     // Only the first partition with records may exceed the consumer's limit.
     assert!(values(raw, "t", &[1, 0]) == [vec![Bytes::from(largest.clone())], vec![]]);
     assert!(values(raw, "t", &[2, 0]) == [vec![], vec![Bytes::from(row.clone())]]);
@@ -152,37 +137,6 @@ fn large_records_pass_through_every_feature() {
     assert!(restored.run("read t-0") == format!("{row}\n{}\n{}\n", &row[2..], &row[3..]));
     assert!(restored.run("read usual-0") == usual);
     assert!(feed(&mut restored.command("read c-0"), b"").stdout == cleaned);
-}
-
-#[test]
-fn large_records_wait_for_the_upgrade_from_0_1_2() {
-    let Some(old) = release("0.1.2") else { return };
-    let (mut fleet, broker) =
-        (Fleet::init_with(&old, 1, "--logs t-0 --shards 1"), unused_address());
-    let raise = "log alter t-0 --max-record-size 2MiB";
-    for binary in [&old, current()] {
-        fleet.binary = binary.into();
-        fleet.serve("n1", &format!("--kafka {broker}"));
-        fleet.await_health();
-        if binary == old {
-            fleet.run("topic create wide -c max.message.bytes=100000000");
-        }
-        fleet.binary = current().into();
-        fleet.fails(5, raise, "need feature level 3");
-        fleet.fails(5, "topic alter t -c max.message.bytes=2000000", "need feature level 3");
-        fleet.fails(2, "append t-0 --count 1 --size 2MiB", "use a --size of at most 1MiB");
-        if binary == old {
-            fleet.kill("n1");
-        }
-    }
-    fleet.run("topic alter wide --partitions 2 --yes");
-    fleet.run("topic alter wide -c flush.ms=5");
-    let (raw, wide) = (&mut Raw::connect(&broker), keyed(&noise(1, 70_000), "wide"));
-    assert_eq!(send(raw, "t", wide.clone(), 0).0, Code::MessageTooLarge.code());
-    fleet.run("cluster upgrade --yes");
-    fleet.run(raise);
-    assert_eq!(send(raw, "t", wide, 0), (0, 0));
-    fleet.run("append t-0 --count 1 --size 2MiB");
 }
 
 #[test]

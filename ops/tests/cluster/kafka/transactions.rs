@@ -19,16 +19,14 @@ use kafka_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest,
-    OffsetFetchRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
+    AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, OffsetFetchRequest,
+    TxnOffsetCommitRequest, WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::Record;
 use ringwood_testing::http::scrape;
 use ringwood_testing::kafka::{Raw, fetch, produce, record, records, text};
-use ringwood_testing::{
-    Fleet, Nodes, current, eventually, runtime, tempdir, unused_address, wait_for,
-};
+use ringwood_testing::{Fleet, eventually, runtime, tempdir, unused_address, wait_for};
 
 use super::Brokers;
 
@@ -340,31 +338,6 @@ fn ids_that_fill_their_memory_leave_room_for_groups_and_an_operator_can_raise_it
     brokers.serve_args = format!("{limits} 2MiB");
     brokers.restart_all();
     assert!(brokers.ask(4, &init(2000), |it| it.error_code).is_ok());
-}
-
-#[test]
-fn transactions_wait_for_the_upgrade_of_the_cluster() {
-    let Some(released) = crate::compat::release("0.1.1") else {
-        return;
-    };
-    let (home, broker) = (tempdir(), unused_address());
-    let nodes = Nodes::init(&released, home.path(), 1, "--logs t-0");
-    let serve = |binary| {
-        let served = nodes.serve(binary, 0, &format!("--spin never --kafka {broker}"));
-        nodes.await_health(binary);
-        served
-    };
-    serve(&released).end();
-    let _served = serve(current());
-    let mut raw = Raw::connect(&broker);
-    let find = FindCoordinatorRequest::default().with_key_type(1);
-    let message = raw.call(3, &find).error_message.unwrap();
-    assert!(message.contains("cluster upgrade"), "{message}");
-    let init = init_request("a", 1000);
-    let refusal = Code::TransactionalIdAuthorizationFailed.code();
-    assert_eq!(raw.call(4, &init).error_code, refusal);
-    nodes.run(current(), "cluster upgrade --yes", "");
-    eventually("an id is accepted", || raw.call(4, &init).error_code == 0);
 }
 
 #[test]

@@ -9,7 +9,6 @@ use ringwood_core::catalog::access::acl::{Acl, Kind, Operation};
 use ringwood_core::catalog::access::{
     AccessChange, CertificateId, Direction, Entity, Selector, Verifier,
 };
-use ringwood_core::topology::Level;
 use ringwood_net::client::admin::Change;
 use ringwood_net::security::{Grant, Resource, Right};
 use ringwood_testing::{Fleet, eventually, runtime};
@@ -94,18 +93,11 @@ impl Access {
         Self(vec![(state, Instant::now()..Instant::now())])
     }
 
-    /// Changes one thing of each kind. Before the upgrade there are only grants, which are never revoked.
-    pub(super) fn change(&mut self, fleet: &Fleet, rng: &mut Rng, is_upgraded: bool) {
+    /// Changes one thing of each kind.
+    pub(super) fn change(&mut self, fleet: &Fleet, rng: &mut Rng) {
         let runtime = runtime();
         let client = runtime.block_on(fleet.client());
-        for what in ["grant", "password", "ACL", "quota", "certificate"]
-            .into_iter()
-            .take(if is_upgraded { 5 } else { 1 })
-        {
-            let has_level_4 = || runtime.block_on(client.level()).is_ok_and(|it| it >= Level::V4);
-            if what == "certificate" && !has_level_4() {
-                continue;
-            }
+        for what in ["grant", "password", "ACL", "quota", "certificate"] {
             let (mut state, began) = (self.0.last().unwrap().0.clone(), Instant::now());
             let item = (format!("u{}", rng.u8(..4)), what);
             let is_set = state.insert(item.clone())

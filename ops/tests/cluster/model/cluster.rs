@@ -36,7 +36,6 @@ impl Cluster {
     pub(super) fn start(mix: &mut Mix, brokers: &[String]) -> Self {
         let old = mix.upgrade.and_then(release);
         mix.upgrade.take_if(|_| old.is_none());
-        mix.large &= !mix.starts_below_level_3();
         let args = format!("--logs fenced --shards {}", mix.shards);
         let init = || Fleet::init_with(&old.clone().unwrap_or_else(binary), NODES.len(), &args);
         let size = (300 + 256 * u64::from(mix.shards)) << 20;

@@ -356,7 +356,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
                 }
             }
             // It changes between the two protocols. Each join replaces its earlier self.
-            if rng.u8(..20) == 0 && world.has_level_3() {
+            if rng.u8(..20) == 0 {
                 member.consumer_id =
                     member.consumer_id.take().xor(Some(format!("member-{}", rng.u64(..))));
                 member.generation = None;
@@ -389,9 +389,7 @@ pub(super) fn consume_in_group(world: &World, mut rng: Rng) {
             );
             committed = (era.restores, read.end);
             member.check_commit(world, log, read.end)?;
-            if world.has_level_3() {
-                monitor.follow(&mut broker, era, read.end as i64)?;
-            }
+            monitor.follow(&mut broker, era, read.end as i64)?;
             Ok(read.end)
         })
     };

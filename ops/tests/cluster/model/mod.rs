@@ -33,8 +33,6 @@ use self::operator::Operator;
 use self::reference::Reference;
 use crate::compat::NEWEST;
 
-/// The releases from which a seed can upgrade. The gate's seed draws the first.
-const UPGRADED_RELEASES: [&str; 6] = [NEWEST, "0.1.2", "0.1.4", "0.1.3", "0.1.5", "0.1.6"];
 /// How long the operator acts at random in one seed.
 const DURATION: Duration = Duration::from_secs(20);
 /// How long a client waits for one reply.
@@ -109,8 +107,6 @@ struct World {
     brokers: Vec<String>,
     /// The group has read all records below this offset.
     group_end: Mutex<u64>,
-    /// While it is set, clients avoid the faults of release 0.1.2.
-    has_old_nodes: AtomicBool,
     stops_writers: AtomicBool,
     stops_readers: AtomicBool,
     failure: Mutex<Option<String>>,
@@ -123,10 +119,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Mix {
-    fn starts_below_level_3(&self) -> bool {
-        self.upgrade == Some("0.1.2")
-    }
-
     fn draw(rng: &mut Rng, seed: u64, bug: Option<Bug>) -> Self {
         let mut odds = |percent| rng.u8(..100) < percent;
         let (backups, shards, transactions) = (odds(70), 1 + u8::from(odds(30)), odds(60));
@@ -143,7 +135,7 @@ impl Mix {
             outsiders: seed.is_multiple_of(2)
                 && bug.is_none()
                 && cluster::binary() == ringwood_testing::current(),
-            upgrade: odds(25).then_some(UPGRADED_RELEASES[seed as usize % UPGRADED_RELEASES.len()]),
+            upgrade: odds(25).then_some(NEWEST),
             kills: odds(70),
             pauses: odds(50),
             wrong_clocks: seed % 3 != 1 && bug.is_none(),
@@ -159,10 +151,6 @@ impl Mix {
 }
 
 impl World {
-    fn has_level_3(&self) -> bool {
-        !self.has_old_nodes.load(Ordering::Relaxed)
-    }
-
     fn reference(&self) -> MutexGuard<'_, Reference> {
         lock(&self.reference)
     }
@@ -271,7 +259,6 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Failure> {
         endpoints: Mutex::new(cluster.fleet().endpoints()),
         brokers,
         group_end: Mutex::default(),
-        has_old_nodes: mix.starts_below_level_3().into(),
         stops_writers: false.into(),
         stops_readers: false.into(),
         failure: Mutex::default(),

@@ -7,7 +7,6 @@ mod outsiders;
 
 use std::path::PathBuf;
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -96,21 +95,16 @@ impl<'a> Operator<'a> {
 
     pub(super) fn create_topics(&mut self) {
         TOPICS.into_iter().for_each(|it| self.create(it));
-        if self.world.has_level_3() {
-            self.tier_whole_topic();
-        }
+        self.tier_whole_topic();
     }
 
     fn create(&mut self, (topic, logs): (&str, &[&str])) {
-        let mut settings = Settings::draw(&mut self.rng, self.world.has_level_3());
+        let mut settings = Settings::draw(&mut self.rng);
         if topic == WHOLE.0 {
             settings = settings.whole();
         } else if topic == COMPACTED.0 {
             settings = settings.compacted();
-        } else if self.world.mix.tiering
-            && self.world.has_level_3()
-            && (topic == "b" || self.rng.u8(..3) == 0)
-        {
+        } else if self.world.mix.tiering && (topic == "b" || self.rng.u8(..3) == 0) {
             self.set_archive();
             settings = settings.tiered(&mut self.rng);
         }
@@ -342,7 +336,6 @@ impl<'a> Operator<'a> {
         self.serve(&name);
         if self.old_nodes.is_empty() {
             self.run("cluster upgrade --yes");
-            self.world.has_old_nodes.store(false, Ordering::Relaxed);
             self.world.count(Count::Upgrades);
             self.tier_whole_topic();
         }
@@ -353,14 +346,13 @@ impl<'a> Operator<'a> {
             self.heal();
         }
         self.world.note("change users");
-        let is_upgraded = self.world.has_level_3() && binary() == current();
-        self.access.change(self.cluster.fleet(), &mut self.rng, is_upgraded);
+        self.access.change(self.cluster.fleet(), &mut self.rng);
     }
 
     fn change_settings(&mut self) {
         let (topic, logs) = pick(&mut self.rng, CHANGING);
         let settings = self.world.reference().log(logs[0]).settings();
-        let settings = settings.changed(&mut self.rng, self.world.has_level_3());
+        let settings = settings.changed(&mut self.rng);
         self.alter(topic, logs, settings);
         self.world.count(Count::SettingsChanges);
     }

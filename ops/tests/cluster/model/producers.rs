@@ -129,7 +129,7 @@ impl<'a> Producer<'a> {
 
     fn begin(&mut self) -> usize {
         let open = self.open.get_or_insert_with(|| {
-            self.uses_890 = self.knows_890 && self.world.has_level_3();
+            self.uses_890 = self.knows_890;
             let all = &mut self.world.reference().transactions;
             all.push(Transaction::default());
             (all.len() - 1, Vec::new())
@@ -350,7 +350,7 @@ pub(super) fn transact(world: &World, mut rng: Rng) {
                 let offset = open_offsets[at].take().filter(|_| commits);
                 expected = expected.max(offset.map(|it| (producer.era.restores, it)));
             }),
-            1 if at < 2 && world.mix.offsets && world.has_level_3() => {
+            1 if at < 2 && world.mix.offsets => {
                 last_sent += 1;
                 open_offsets[at] = Some(last_sent);
                 producer.send_offset(last_sent)

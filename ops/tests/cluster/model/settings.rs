@@ -33,14 +33,13 @@ pub(super) struct Period {
 }
 
 impl Settings {
-    pub(super) fn draw(rng: &mut Rng, allows_size: bool) -> Self {
+    pub(super) fn draw(rng: &mut Rng) -> Self {
         let (compacts, lag_min) = (rng.u8(..4) > 0, pick(rng, &[0, 0, 3000]));
         Self {
             compacts,
             deletes: !compacts || rng.u8(..4) > 0,
             age: pick(rng, &[None, None, Some(4000), Some(9000)]),
-            size: pick(rng, &[None, Some(300_000), Some(4 << 20), Some(50 << 20)])
-                .filter(|_| allows_size),
+            size: pick(rng, &[None, Some(300_000), Some(4 << 20), Some(50 << 20)]),
             lag_min,
             lag_max: pick(rng, &[None, Some(lag_min + 1)]),
             tombstone_age: pick(rng, &[0, 5000, 3_600_000]),
@@ -70,8 +69,8 @@ impl Settings {
     }
 
     /// Draws one aspect again.
-    pub(super) fn changed(mut self, rng: &mut Rng, allows_size: bool) -> Self {
-        let new = Self::draw(rng, allows_size);
+    pub(super) fn changed(mut self, rng: &mut Rng) -> Self {
+        let new = Self::draw(rng);
         match rng.u8(..5) {
             0 => (self.compacts, self.deletes) = (!self.compacts, true),
             1 => (self.age, self.deletes) = (new.age, true),

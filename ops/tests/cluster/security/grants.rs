@@ -3,9 +3,9 @@
 use std::io::{BufRead, BufReader, Write};
 
 use ringwood_core::frame::client::{Fetch, TrimRequest};
+use ringwood_core::frame::extension::DENIED;
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::message::Message;
-use ringwood_core::frame::v2::DENIED;
 use ringwood_net::client::{AppendError, Batch, FetchError, Ticket, TransactionStep};
 use ringwood_net::config::Identity;
 use ringwood_testing::wire::hello;

@@ -252,7 +252,7 @@ mod tests {
         Pin {
             node: NodeId(node),
             incarnation: Incarnation(node + 1),
-            start: Start { life: 3, number: node + 2 },
+            start: Start { generation: 3, number: node + 2 },
         }
     }
 

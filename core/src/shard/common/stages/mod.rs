@@ -12,8 +12,8 @@ use super::samples::Samples;
 use super::timings::{Part, Parts, Timings};
 use crate::frame::client::StageStatus;
 use crate::frame::code::Stage;
-use crate::frame::v2::FollowerTimes;
-use crate::frame::v2::append::Waited;
+use crate::frame::extension::FollowerTimes;
+use crate::frame::extension::append::Waited;
 use crate::id::{Lsn, Nanos, NodeId};
 
 /// Quantiles cover the last one to two windows.

@@ -5,7 +5,7 @@
 //! overtakes a heartbeat also proves that the link, and not the peer, caused the delay.
 
 use super::{ELECTION_MAX, Liveness, PeerLink};
-use crate::frame::v2::{Probe, TROUBLED_COUNT_MAX};
+use crate::frame::extension::{Probe, TROUBLED_COUNT_MAX};
 use crate::id::{Nanos, NodeId};
 
 /// A link with this many losses within `LOSSY_WINDOW` is lossy.

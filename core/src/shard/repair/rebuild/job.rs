@@ -466,7 +466,7 @@ impl Repair<'_> {
         let job = self.repair.rebuilds.job_mut();
         let (position, buffer) = job.file.cut();
         job.waiting = Waiting::Written(write);
-        self.cx.effects.push(Effect::SegmentMend {
+        self.cx.effects.push(Effect::SegmentRebuild {
             write,
             group: self.replicas.groups[job.task.slot].id(),
             number: job.task.number,

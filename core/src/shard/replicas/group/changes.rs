@@ -13,7 +13,7 @@ use crate::log::pieces::Pieces;
 use crate::log::producers::{ProducerTable, Producers};
 use crate::log::state::log_state::Change;
 use crate::log::trims::Trims;
-use crate::log::{Base, Doubt, Entry, Place};
+use crate::log::{Base, Entry, Place, PossibleLoss};
 use crate::raft::{BeatAck, Raft};
 use crate::shard::replicas::floor::JournalFloor;
 use crate::shard::replicas::{Gaps, Point, SegmentFile, SegmentMap};
@@ -26,14 +26,9 @@ impl Group {
         self.log = log;
     }
 
-    /// A cluster with a catalog can change members, and remembers more producers.
-    pub(crate) fn on_catalog_started(&mut self, producer_count_max: usize) {
-        self.raft.enable_changes();
-        self.producers.extend(producer_count_max);
-    }
-
-    pub(crate) fn enable_member_changes(&mut self) {
-        self.raft.enable_changes();
+    /// The capacity for producers depends on the number of the shard's logs.
+    pub(crate) fn resize_producers(&mut self, count_max: usize) {
+        self.producers.extend(count_max);
     }
 
     /// This leader has reported that the voters of `epoch` are committed.
@@ -265,9 +260,6 @@ impl Group {
     /// A snapshot's checkpoint replaces the log. Tell Raft next, then call `on_raft_reset`.
     pub(crate) fn on_snapshot(&mut self, checkpoint: Checkpoint, lsn: Lsn) {
         let base = checkpoint.base();
-        if checkpoint.producers.state.members.is_some() {
-            self.raft.enable_changes();
-        }
         self.gaps = None;
         self.trims = Trims::new(checkpoint.start);
         self.producers = Producers::new(checkpoint.producers, base.index);
@@ -334,11 +326,8 @@ impl Group {
 
     /// A gap was filled, and the producers and trims were replayed over it.
     pub(crate) fn on_gap_filled(&mut self, mut producers: Producers, trims: Trims) {
-        // The replayed producers keep the capacity and format of the current ones.
-        match self.producers.latest().is_extended() {
-            true => producers.extend(self.producers.count_max()),
-            false => producers.limit(self.producers.count_max()),
-        }
+        // The replayed producers keep the capacity of the current ones.
+        producers.extend(self.producers.count_max());
         (self.producers, self.trims) = (producers, trims);
         self.on_committed(self.raft.commit());
         self.floor = JournalFloor::recovered(self.raft.tail());
@@ -353,7 +342,7 @@ impl Group {
 
     /// Copies, replacements or a checkpoint cover all lost blocks.
     pub(crate) fn on_losses_covered(&mut self) {
-        self.lost = Doubt::default();
+        self.lost = PossibleLoss::default();
         self.are_loss_flags_due = true;
     }
 

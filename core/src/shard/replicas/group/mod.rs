@@ -18,7 +18,7 @@ use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Offset, ProducerId};
 use crate::log::producers::Producers;
 use crate::log::time_index::TimeIndexWriter;
 use crate::log::trims::Trims;
-use crate::log::{Doubt, Entry, Tail};
+use crate::log::{Entry, PossibleLoss, Tail};
 use crate::raft::{ProposeRefusal, Raft};
 use crate::topology::Log;
 
@@ -61,7 +61,7 @@ pub(crate) struct Group {
     /// The checksum of the block `segmented`.
     segmented_sum: u32,
     /// Loss flags beyond Raft's own, for blocks that the journal no longer holds.
-    lost: Doubt,
+    lost: PossibleLoss,
     /// The loss flags have changed and are not written yet.
     are_loss_flags_due: bool,
     pub(crate) window_index: WindowIndex,
@@ -102,7 +102,7 @@ impl Group {
             lease: Lease::default(),
             first_commit_heard: None,
             gaps: None,
-            lost: Doubt::default(),
+            lost: PossibleLoss::default(),
             are_loss_flags_due: false,
             is_dirty: false,
             has_grown: false,
@@ -165,7 +165,7 @@ impl Group {
         self.gaps.as_deref()
     }
 
-    pub(crate) fn lost(&self) -> Doubt {
+    pub(crate) fn lost(&self) -> PossibleLoss {
         self.lost
     }
 
@@ -295,7 +295,7 @@ impl Group {
     pub(super) fn must_force(&self) -> bool {
         let (log, epoch) = (&self.log, || self.producers.state().epoch());
         // A crash can come after the forced block, but before the loss flags are cleared.
-        let is_interrupted = || epoch() == log.epoch && self.raft.doubt().is_any();
+        let is_interrupted = || epoch() == log.epoch && self.raft.possible_loss().is_any();
         self.is_unsettled
             && log.is_forced
             && log.voters == [self.raft.me()]

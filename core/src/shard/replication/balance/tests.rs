@@ -33,7 +33,7 @@ impl Model {
         Self {
             now: Nanos(0),
             balancer: Balancer::new(Nanos(0), NodeId(1), ShardId(shard)),
-            topology: Topology::fixed(&[1, 2, 3].map(voter), &logs, &placement),
+            topology: Topology::founding(&[1, 2, 3].map(voter), &logs, &placement),
             logs: own.map(view).collect(),
             stable_since: [Some(Nanos(0)); 3],
             transfers_succeed: true,

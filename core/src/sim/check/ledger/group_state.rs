@@ -106,7 +106,7 @@ impl GroupState {
             first_segment: was.first_segment,
             tombstone: was.tombstone,
             deleted: was.deleted.clone(),
-            is_unsure: raft.doubt().is_any(),
+            is_unsure: raft.possible_loss().is_any(),
         }
     }
 

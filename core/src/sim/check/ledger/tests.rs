@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::id::Nanos;
-use crate::log::{Base, Doubt};
+use crate::log::{Base, PossibleLoss};
 use crate::sim::check::fixtures::{
     LOG, assert_violates, batch, config, follower, hard, stored, swarm, tail, vote,
 };
@@ -41,10 +41,10 @@ fn recover(ledger: &mut Ledger, raft: &Raft) {
     ledger.on_recovered(std::iter::once(raft), &mut Marks::default());
 }
 
-/// A replica that is unsure about the state named in `doubt`.
-fn unsure_replica(hard: HardState, log: &[(u64, u32)], doubt: Doubt) -> Raft {
+/// A replica that is unsure about the state named in `possible_loss`.
+fn unsure_replica(hard: HardState, log: &[(u64, u32)], possible_loss: PossibleLoss) -> Raft {
     let tail = tail(Base::default(), log);
-    Raft::doubting(Nanos(0), config(3), hard, tail, Index(0), doubt, 1)
+    Raft::unsure(Nanos(0), config(3), hard, tail, Index(0), possible_loss, 1)
 }
 
 #[test]
@@ -70,18 +70,20 @@ fn recovery_must_find_the_durable_writes_and_a_prefix_of_the_rest() {
 
 #[test]
 fn a_replica_that_lost_data_must_be_unsure() {
-    let (log, votes) =
-        (Doubt { log: true, ..Doubt::default() }, Doubt { vote: true, ..Doubt::default() });
+    let (log, votes) = (
+        PossibleLoss { log: true, ..PossibleLoss::default() },
+        PossibleLoss { vote: true, ..PossibleLoss::default() },
+    );
     recover(&mut damaged(), &unsure_replica(hard(2, 1), &ALL[..1], log));
     recover(&mut damaged(), &unsure_replica(hard(2, 0), &DURABLE, votes));
-    recover(&mut damaged(), &unsure_replica(hard(1, 0), &[], Doubt::ALL));
+    recover(&mut damaged(), &unsure_replica(hard(1, 0), &[], PossibleLoss::ALL));
     let cases = [
         ("a replica lost blocks without becoming unsure", hard(2, 1), &ALL[..1], votes),
         ("a replica lost a vote without becoming unsure", hard(2, 0), &DURABLE[..], log),
         ("a replica lost a vote without becoming unsure", hard(2, 2), &DURABLE, log),
     ];
-    for (message, hard, blocks, doubt) in cases {
-        let raft = unsure_replica(hard, blocks, doubt);
+    for (message, hard, blocks, possible_loss) in cases {
+        let raft = unsure_replica(hard, blocks, possible_loss);
         assert_violates(message, || recover(&mut damaged(), &raft));
         let raft = follower(hard, blocks, 0);
         assert_violates(message, || recover(&mut damaged(), &raft));
@@ -91,7 +93,7 @@ fn a_replica_that_lost_data_must_be_unsure() {
 #[test]
 fn a_vote_counts_after_its_disk_has_lost_it() {
     let mut ledger = damaged();
-    recover(&mut ledger, &unsure_replica(hard(2, 0), &DURABLE, Doubt::ALL));
+    recover(&mut ledger, &unsure_replica(hard(2, 0), &DURABLE, PossibleLoss::ALL));
     let opening = batch(Lsn(8192), vec![vote(3, 2)]);
     ledger.on_store(WriteId(1), true, vec![opening]);
     ledger.on_stored(WriteId(1));
@@ -121,7 +123,7 @@ fn recovered_writes_must_be_synced() {
 fn state_recovered_beyond_a_gap_is_binding_after_the_first_write() {
     let next = |has_opened: bool| {
         let mut ledger = damaged();
-        recover(&mut ledger, &unsure_replica(hard(3, 2), &DURABLE, Doubt::ALL));
+        recover(&mut ledger, &unsure_replica(hard(3, 2), &DURABLE, PossibleLoss::ALL));
         ledger.on_store(WriteId(1), true, vec![batch(Lsn(8192), Vec::new())]);
         if has_opened {
             ledger.on_stored(WriteId(1));
@@ -201,9 +203,9 @@ fn deleting_segments_needs_a_durable_checkpoint() {
 
 #[test]
 fn a_disk_is_rebuilt_once_the_cleared_unsure_flag_is_durable() {
-    let doubt = Doubt { log: true, ..Doubt::default() };
+    let possible_loss = PossibleLoss { log: true, ..PossibleLoss::default() };
     let mut ledger = damaged();
-    recover(&mut ledger, &unsure_replica(hard(2, 1), &ALL[..1], doubt));
+    recover(&mut ledger, &unsure_replica(hard(2, 1), &ALL[..1], possible_loss));
     let sure = follower(hard(2, 1), &ALL[..1], 0);
     for (write, is_unsure) in [(1, true), (2, false)] {
         let said = Item::Hard { group: LOG, hard: hard(2, 1), is_unsure };

@@ -119,7 +119,7 @@ fn restored(index: u64, sum: u32) -> Raft {
     let (mut raft, mut out) = (follower(hard(2, 0), &[], 0), Outbox::default());
     let (now, from) = (Nanos(1), NodeId(2));
     assert!(raft.offer(now, from, Term(2), &base, &mut out));
-    raft.install(from, base, Lsn(4096), &mut out);
+    raft.install(Some(from), base, raft.configuration_report().latest, Lsn(4096), &mut out);
     raft
 }
 
@@ -388,7 +388,6 @@ fn protocol_faults_reported_by_raft_are_detected() {
             Faults { disagreement_count: 1, ..none },
         ),
         ("a replica reports a malformed message", Faults { malformed_count: 1, ..none }),
-        ("a replica reports an unknown sender", Faults { unknown_sender_count: 1, ..none }),
     ];
     for (message, faults) in cases {
         assert_violates(message, || assert_no_faults(&faults));

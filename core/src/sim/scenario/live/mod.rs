@@ -70,13 +70,7 @@ impl Session {
         if !(1..=VOTER_COUNT_MAX).contains(&node_count) {
             return Err(format!("a cluster has 1 to {VOTER_COUNT_MAX} nodes"));
         }
-        let plan = Plan {
-            node_count,
-            client_count: 0,
-            latency: LATENCY_MIN,
-            seed: SEED,
-            has_tokens: false,
-        };
+        let plan = Plan { node_count, client_count: 0, latency: LATENCY_MIN, seed: SEED };
         Ok(Self::start(plan, false))
     }
 

@@ -6,12 +6,13 @@ use ringwood_core::client::{
     AbortCache, AbortSearch, AppendError, FetchedBlocks, Isolation, Outline,
 };
 use ringwood_core::frame::code::ReadMode;
-use ringwood_core::frame::v2::append::Operation::{self, Abort, Begin, Commit};
+use ringwood_core::frame::extension::append::Operation::{self, Abort, Begin, Commit};
 use ringwood_core::id::{GroupId, Nanos, Offset};
 
-use super::{LONG, Request, append, request, step, upgraded};
+use super::{LONG, Request, append, request, step};
 use crate::support::Cluster;
 use crate::support::remote::Remote;
+use ringwood_core::shard::Shape;
 
 const TIMEOUT: Nanos = Nanos::from_millis(30);
 const PRODUCER_COUNT: u64 = 4;
@@ -98,7 +99,7 @@ impl Reader {
         if let Some(result) = self.remote.fetches.remove(&self.token) {
             self.is_waiting = false;
             if let Ok(fetched) = result {
-                self.on_fetched(fetched.into(), group, history);
+                self.on_fetched(fetched, group, history);
             }
         }
         if !self.is_waiting {
@@ -159,7 +160,7 @@ impl Reader {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut cluster = upgraded(4, seed);
+        let mut cluster = Cluster::seeded(4, Shape::SMALL, seed);
         Self {
             groups: [[0, 1, 2], [1, 2, 3]].map(|nodes| cluster.create(&nodes)),
             cluster,

@@ -9,12 +9,11 @@ use ringwood_core::client::{
     Sequencing,
 };
 use ringwood_core::frame::code::ReadMode;
-use ringwood_core::frame::v2::append::Operation::{self, Abort, Begin, Commit, ForceAbort};
+use ringwood_core::frame::extension::append::Operation::{self, Abort, Begin, Commit, ForceAbort};
 use ringwood_core::id::{GroupId, Nanos, Offset};
 use ringwood_core::limits::LOG_TRANSACTION_COUNT_MAX;
 use ringwood_core::log::transactions::{OpenTransaction, Stability};
 use ringwood_core::shard::Shape;
-use ringwood_core::topology::Level;
 
 use crate::support::Cluster;
 use crate::support::remote::Remote;
@@ -22,12 +21,6 @@ use crate::support::remote::Remote;
 const LONG: Nanos = Nanos::from_millis(20_000);
 
 type Request = (Records, Options);
-
-fn upgraded(node_count: usize, seed: u64) -> Cluster {
-    let mut cluster = Cluster::seeded(node_count, Shape::SMALL, seed);
-    cluster.publish(|topology| topology.level = Level::V2);
-    cluster
-}
 
 fn options(operation: Operation, (producer, epoch): (u64, u32), sequence: u64) -> Options {
     let mut options = Options::default();
@@ -101,17 +94,13 @@ impl Log {
             remote.turn(cluster);
             !remote.fetches.is_empty()
         });
-        remote.fetches.remove(&0).unwrap().unwrap().into()
+        remote.fetches.remove(&0).unwrap().unwrap()
     }
 }
 
 #[test]
 fn steps_and_appends_are_refused_with_their_cause() {
-    let mut log = Log::new(Cluster::new(3), &[0, 1, 2]);
-    let refused = log.call(step(Begin, (7, 1), (5, 1)));
-    assert_eq!(refused, Err(AppendError::NotUpgraded));
-
-    let mut log = Log::new(upgraded(3, 1), &[0, 1, 2]);
+    let mut log = Log::new(Cluster::seeded(3, Shape::SMALL, 1), &[0, 1, 2]);
     let (none, stale) =
         (Err(AppendError::NoTransaction), Err(AppendError::StaleTicket { token: 5 }));
     let other_epoch = Err(AppendError::StaleEpoch { newest: 1 });
@@ -147,7 +136,7 @@ fn steps_and_appends_are_refused_with_their_cause() {
 
 #[test]
 fn the_most_open_transactions_survive_a_trim_and_new_replicas() {
-    let mut log = Log::new(upgraded(4, 1), &[0, 1]);
+    let mut log = Log::new(Cluster::seeded(4, Shape::SMALL, 1), &[0, 1]);
     let count = LOG_TRANSACTION_COUNT_MAX as u64;
     let aborted = [(Begin, 1), (Abort, 2)].map(|(it, counter)| step(it, (9, 0), (1, counter)));
     assert_eq!(log.call_all(aborted.into()), [Ok(0), Ok(0)]);
@@ -171,7 +160,7 @@ fn the_most_open_transactions_survive_a_trim_and_new_replicas() {
 
 #[test]
 fn a_fetch_waits_at_the_stable_end_until_the_marker_is_committed() {
-    let mut log = Log::new(upgraded(2, 1), &[0, 1]);
+    let mut log = Log::new(Cluster::seeded(2, Shape::SMALL, 1), &[0, 1]);
     log.call(step(Begin, (7, 0), (1, 1))).unwrap();
     log.call(append((7, 0), 0, 0, true)).unwrap();
     let (mut remote, now) = (Remote::new(1, LONG), log.cluster.now);

@@ -30,7 +30,7 @@ impl Subscriber {
             self.remote.turn(&mut log.cluster);
             self.sent_count += self.remote.unsent_count();
             match self.remote.fetches.remove(&1) {
-                Some(Ok(fetched)) => replies.push(self.describe(log.group, fetched.into())),
+                Some(Ok(fetched)) => replies.push(self.describe(log.group, fetched)),
                 Some(Err(_)) => replies.push("ended".into()),
                 None => {}
             }
@@ -49,7 +49,7 @@ impl Subscriber {
 
 #[test]
 fn a_subscription_reports_each_change_without_a_further_request() {
-    let mut log = Log::new(upgraded(3, 1), &[0, 1, 2]);
+    let mut log = Log::new(Cluster::seeded(3, Shape::SMALL, 1), &[0, 1, 2]);
     let leader = log.cluster.leader(log.group);
     let mut all = Subscriber::new(&mut log, leader, Isolation::Uncommitted);
     assert_eq!(all.replies(&mut log), ["[] 0..0"]);
@@ -85,7 +85,7 @@ fn a_subscription_reports_each_change_without_a_further_request() {
 
 #[test]
 fn a_subscription_ends_with_its_leader_or_its_connection() {
-    let mut log = Log::new(upgraded(3, 1), &[0, 1, 2]);
+    let mut log = Log::new(Cluster::seeded(3, Shape::SMALL, 1), &[0, 1, 2]);
     let leader = log.cluster.leader(log.group);
     let mut at_follower = Subscriber::new(&mut log, (leader + 1) % 3, Isolation::Uncommitted);
     assert_eq!(at_follower.replies(&mut log), ["ended"]);
@@ -102,7 +102,7 @@ fn a_subscription_ends_with_its_leader_or_its_connection() {
 
 #[test]
 fn an_idle_leader_tells_its_followers_of_a_commit_at_once() {
-    let mut log = Log::new(upgraded(3, 1), &[0, 1, 2]);
+    let mut log = Log::new(Cluster::seeded(3, Shape::SMALL, 1), &[0, 1, 2]);
     let follower = (log.cluster.leader(log.group) + 1) % 3;
     for sequence in 0..4 {
         log.cluster.run(3_000 + 37 * sequence as usize);

@@ -2,7 +2,7 @@
 //! cluster's rate limit for moves.
 
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult as Entry;
-use ringwood_core::topology::{Level, TopicDefault};
+use ringwood_core::topology::TopicDefault;
 use ringwood_net::client::admin::Change;
 
 use super::{built_in_synonym, entry};
@@ -162,10 +162,7 @@ pub(super) async fn throttle(
 ) -> Result<(), Error> {
     check_own_id(cluster, name)?;
     match rate_of(edits)?.filter(|it| *it != cluster.topology().move_rate_limit) {
-        Some(rate) if cluster.topology().level >= Level::V4 => {
-            cluster.change(user, &Change::ThrottleMoves(rate), is_dry_run).await
-        }
-        Some(rate) => cluster.change(user, &Change::LimitMoveRate(rate), is_dry_run).await,
+        Some(rate) => cluster.change(user, &Change::ThrottleMoves(rate), is_dry_run).await,
         None => Ok(()),
     }
 }

@@ -4,7 +4,6 @@ use ringwood_core::limits::LARGE_PLAIN_SIZE_MAX;
 use ringwood_core::log::block::batch::{
     self as kafka, APPEND_TIME, CODEC_MASK, NO_TIMESTAMP, TRANSACTIONAL,
 };
-use ringwood_core::topology::Level;
 use ringwood_net::client::{Batch, Message};
 use tokio::task::spawn_blocking;
 
@@ -16,7 +15,6 @@ use crate::wire::{Code, Error};
 /// would hold up the thread's other connections, so another thread checks it.
 pub(super) async fn check(
     budget: &Budget,
-    level: Level,
     batch: &kafka::Batch,
     rules: Rules,
     now: i64,
@@ -25,7 +23,7 @@ pub(super) async fn check(
     if batch.bytes().len() <= kafka::SIZE_MAX {
         match batch.strict_plain(kafka::PLAIN_SIZE_MAX) {
             Err(kafka::BatchError::TooLarge) => {}
-            plain => return to_append(batch, &plain?, &rules, level, now),
+            plain => return to_append(batch, &plain?, &rules, now),
         }
     }
     let (slot_count, plain_size) = match batch.attributes() & CODEC_MASK {
@@ -37,7 +35,7 @@ pub(super) async fn check(
     let batch = batch.clone();
     let checked = spawn_blocking(move || {
         let plain = batch.strict_plain(LARGE_PLAIN_SIZE_MAX)?;
-        to_append(&batch, &plain, &rules, level, now)
+        to_append(&batch, &plain, &rules, now)
     });
     checked.await.map_err(|_| Code::RequestTimedOut)?
 }
@@ -46,7 +44,6 @@ fn to_append(
     batch: &kafka::Batch,
     plain: &[u8],
     rules: &Rules,
-    level: Level,
     now: i64,
 ) -> Result<(Batch, usize), Error> {
     let (mut max_time, mut count, mut is_numbered, mut checked) = (NO_TIMESTAMP, 0, true, Ok(()));
@@ -65,18 +62,13 @@ fn to_append(
     if totals.size > LARGE_PLAIN_SIZE_MAX {
         return Err(kafka::BatchError::TooLarge.into());
     }
-    if totals.is_large && level < Level::V3 {
-        let cause = "until `ringwood cluster upgrade`, a batch holds 1 MiB as it is sent and 8 MiB after \
-            decompression, and a record 1 MiB with a key and headers of 64 KiB each";
-        return Err(Error::new(Code::MessageTooLarge, cause));
-    }
     // Kafka lets the flag pass only where it checks the producer's timestamps.
     if batch.attributes() & APPEND_TIME != 0 && (rules.has_append_times || max_time == NO_TIMESTAMP)
     {
         let cause = "only brokers set the timestamp type LogAppendTime";
         return Err(Error::new(Code::InvalidTimestamp, cause));
     }
-    if level >= Level::V2 && is_numbered {
+    if is_numbered {
         let attributes = batch.attributes() & (CODEC_MASK | APPEND_TIME | TRANSACTIONAL);
         let payload = match rules.has_append_times {
             true => batch.to_payload(attributes | APPEND_TIME, now),
@@ -92,7 +84,7 @@ fn to_append(
     if batch.attributes() & TRANSACTIONAL != 0 {
         return Err(kafka::BatchError::Malformed.into());
     }
-    // Release 0.1.1 reads only native records, and it accepted any offset deltas.
+    // Kafka numbers the records of an uncompressed batch itself.
     let mut messages = batch.try_messages()?;
     if rules.has_append_times {
         messages.iter_mut().for_each(|it| it.timestamp = Some(now));

@@ -19,7 +19,6 @@ use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use ringwood_core::client::relay::{OwnLeadership, RefusedReuse, Relay};
 use ringwood_core::log::block::batch::{self as kafka, TRANSACTIONAL};
-use ringwood_core::topology::Level;
 use ringwood_net::client::{AppendError, PendingBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinHandle, spawn_local};
@@ -142,7 +141,7 @@ impl<'a, O: Origin> Producer<'a, O> {
     ) -> Submitted {
         (self.added, self.is_covered) = (added, is_covered);
         self.timeout = request.timeout.clamp(APPEND_TIMEOUT, TIMEOUT_MAX);
-        self.renews_epochs = request.adds_partitions && cluster.topology().level >= Level::V3;
+        self.renews_epochs = request.adds_partitions;
         self.owner.clone_from(&user.owner);
         self.expects_reply = request.acks != 0;
         self.allows_zstd = request.allows_zstd;
@@ -280,9 +279,7 @@ impl<'a, O: Origin> Producer<'a, O> {
         let now = cluster.clocks().timestamp().cast_signed();
         let covered_size = if self.is_covered { size } else { 0 };
         let mut charge = pool.charge(&owner, size - covered_size);
-        let level = cluster.topology().level;
-        let (mut append, size) =
-            check(self.budget, level, &batch, *rules, now, &mut charge).await?;
+        let (mut append, size) = check(self.budget, &batch, *rules, now, &mut charge).await?;
         charge.set(size.saturating_sub(covered_size));
         append = append.with_extra_time(self.timeout - APPEND_TIMEOUT);
         append = append.relayed(relay);
@@ -379,7 +376,6 @@ impl InFlight {
                 if self.is_transactional =>
             {
                 if let Some((stream, sequence)) = &self.sequenced
-                    && cluster.topology().level >= Level::V6
                     && let Ok(ends) = Box::pin(cluster.client().ends(self.target.group)).await
                 {
                     stream.on_refused_reuse(RefusedReuse { sequence: *sequence, end: ends.end });

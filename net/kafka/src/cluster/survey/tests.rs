@@ -32,7 +32,7 @@ fn no_listener_sends_clients_to_a_half_broken_node() {
         let (name, address) = <_>::default();
         Voter { id, name, address }
     });
-    let mut topology = Topology::fixed(&voters, &[], &Placement::SINGLE);
+    let mut topology = Topology::founding(&voters, &[], &Placement::SINGLE);
     let log = Log::new("t-0", ShardId(0), nodes.into());
     topology.logs = [CATALOG, GroupId(1)].map(|it| (it, log.clone().into())).into();
     let port = Port::new(DEFAULT, ([127, 0, 0, 1], 9092).into());

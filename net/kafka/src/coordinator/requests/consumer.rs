@@ -14,7 +14,6 @@ use kafka_protocol::messages::{
     ApiKey, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatResponse,
     ShareGroupHeartbeatResponse, StreamsGroupHeartbeatResponse,
 };
-use ringwood_core::topology::Level;
 use ringwood_net::clock;
 
 use super::owner;
@@ -90,14 +89,7 @@ impl Coordinator {
         peer: IpAddr,
         request: &Heartbeat,
     ) -> Result<Answer, Error> {
-        const CAUSE: &str =
-            "group.protocol=consumer needs feature level 3; run `ringwood cluster upgrade`";
         user.check_group(Operation::Read, &request.group)?;
-        // A member that has an epoch is proof of the level, even if this node has yet to learn of it.
-        if request.epoch == JOIN && self.cluster.topology().level < Level::V3 {
-            self.log.report(peer, &format!("refused a request: {CAUSE}"));
-            return Err(Error::new(Code::UnsupportedVersion, CAUSE));
-        }
         for topic in request.names.iter().flatten() {
             self.check_subscribable(user, topic)?;
         }

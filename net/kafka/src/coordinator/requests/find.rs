@@ -1,11 +1,10 @@
 //! FindCoordinator.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::FindCoordinatorResponse;
 use kafka_protocol::messages::find_coordinator_response::Coordinator as Found;
-use ringwood_core::topology::{KAFKA_GROUPS_LOG, Level};
+use ringwood_core::topology::KAFKA_GROUPS_LOG;
 use ringwood_net::client::admin::LogOptions;
 
 use crate::CATALOG_TIMEOUT;
@@ -22,8 +21,7 @@ impl Coordinator {
     /// Waits a while for a coordinator that is not about to be replaced. librdkafka reports an error to its
     /// program if the coordinator has moved before it fetches the first offsets.
     async fn await_coordinator(&self, port: &Port) -> View {
-        let follows_leader = self.cluster.topology().level >= Level::V3;
-        if follows_leader && self.cluster.client().log_id(KAFKA_GROUPS_LOG).is_none() {
+        if self.cluster.client().log_id(KAFKA_GROUPS_LOG).is_none() {
             let create =
                 self.cluster.client().create_logs([KAFKA_GROUPS_LOG], LogOptions::default());
             self.cluster.within(CATALOG_TIMEOUT, create).await;
@@ -35,7 +33,7 @@ impl Coordinator {
             let log = self.cluster.client().log_id(KAFKA_GROUPS_LOG);
             let leader = log.and_then(|it| view.status.logs.get(&it)?.leader);
             let stays = |it| leader == view.coordinator || !view.brokers.contains_key(&it);
-            let is_settled = !follows_leader || leader.is_some_and(stays);
+            let is_settled = leader.is_some_and(stays);
             if is_settled && view.coordinator().is_some() || Instant::now() > deadline {
                 return view;
             }
@@ -44,7 +42,6 @@ impl Coordinator {
 
     pub(crate) async fn find_coordinator(
         &self,
-        peer: IpAddr,
         user: &User,
         version: i16,
         kind: i8,
@@ -53,7 +50,7 @@ impl Coordinator {
         let port = &*user.port;
         let is_served = match kind {
             0 => Ok(()),
-            1 => self.check_transactions_enabled(peer),
+            1 => Ok(()),
             _ => Err(Error::new(
                 Code::InvalidRequest,
                 "only groups and transactions have a coordinator",

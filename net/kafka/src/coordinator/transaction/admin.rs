@@ -126,9 +126,6 @@ impl Coordinator {
         let name = log_name(topic, index);
         let partition = Partition::find(self.cluster.client(), &name).map_err(code_of)?;
         let log = partition.id;
-        if self.cluster.planner().is_at_level_1 {
-            return Ok((log, Vec::new()));
-        }
         match self.cluster.unless_leaderless(&name, Box::pin(partition.ends())).await {
             Some(Ok(ends)) => Ok((log, ends.open.unwrap_or_default())),
             Some(Err(FetchError::UnknownLog)) => Err(Code::UnknownTopicOrPartition),

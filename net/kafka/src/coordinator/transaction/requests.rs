@@ -1,7 +1,6 @@
 //! Answers the requests of transactional producers, within the user's grants.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use kafka_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
@@ -14,7 +13,6 @@ use kafka_protocol::messages::{
     TxnOffsetCommitResponse,
 };
 use ringwood_core::id::GroupId;
-use ringwood_core::topology::Level;
 
 use super::new_producer_id;
 use super::state::{Init, Renewal};
@@ -27,7 +25,7 @@ use crate::topic::names::log_name;
 use crate::wire::group::{Caller, Commit};
 use crate::wire::request::{ByPartition, Header};
 use crate::wire::transaction::{Partitions, Producer, Request, Sender};
-use crate::wire::{Code, Error, Frame, code, encode, text};
+use crate::wire::{Code, Frame, code, encode, text};
 
 /// From this version on, TxnOffsetCommit begins a transaction, and EndTxn starts a new epoch.
 const KIP_890_VERSION: i16 = 5;
@@ -36,14 +34,13 @@ impl Coordinator {
     pub(crate) async fn answer_transaction(
         &self,
         header: &Header,
-        peer: IpAddr,
         request: Request,
         user: &User,
     ) -> Option<Frame> {
         let version = header.version;
         match request {
             Request::Init(sender, timeout) => {
-                let result = self.init_transactional(user, peer, &sender, timeout).await;
+                let result = self.init_transactional(user, &sender, timeout).await;
                 let producer = result.unwrap_or(Producer::NONE);
                 let response = InitProducerIdResponse::default()
                     .with_error_code(error_code(result.map(drop), version >= 4)?)
@@ -88,29 +85,14 @@ impl Coordinator {
         }
     }
 
-    /// Clients treat this error as final, and retry most others forever.
-    pub(in crate::coordinator) fn check_transactions_enabled(
-        &self,
-        peer: IpAddr,
-    ) -> Result<(), Error> {
-        const CAUSE: &str = "transactions need feature level 2; run `ringwood cluster upgrade`";
-        if !self.cluster.planner().is_at_level_1 {
-            return Ok(());
-        }
-        self.log.report(peer, &format!("refused a request: {CAUSE}"));
-        Err(Error::new(Code::TransactionalIdAuthorizationFailed, CAUSE))
-    }
-
     async fn init_transactional(
         &self,
         user: &User,
-        peer: IpAddr,
         sender: &Sender,
         timeout: i32,
     ) -> Result<Producer, Code> {
         let Sender { id, producer } = sender;
         user.check_transactional_id(Operation::Write, id)?;
-        self.check_transactions_enabled(peer).map_err(|it| it.0)?;
         if (producer.id == Producer::NONE.id) != (producer.epoch == Producer::NONE.epoch) {
             return Err(Code::InvalidRequest);
         }
@@ -255,7 +237,7 @@ impl Coordinator {
         commits: bool,
     ) -> Result<Producer, Code> {
         user.check_transactional_id(Operation::Write, &sender.id)?;
-        let renews = version >= KIP_890_VERSION && self.cluster.topology().level >= Level::V3;
+        let renews = version >= KIP_890_VERSION;
         let renewal = renews.then(|| Renewal { new_id: new_producer_id(), origin: self.origin() });
         let end = |it: &mut Groups| match renewal {
             Some(renewal) => it.end_and_renew(sender, commits, renewal, self.now()),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ringwood_core::id::GroupId;
 use ringwood_core::log::block::batch::{Batch, TRANSACTIONAL};
-use ringwood_core::topology::Level;
 use serde_json::Value;
 
 use crate::coordinator::calls::{Call, decode_answer};
@@ -37,9 +36,7 @@ impl Enlisted {
         request: &Produce,
     ) -> Result<(), Code> {
         let id = request.transactional_id.as_ref().filter(|id| {
-            request.adds_partitions
-                && broker.cluster.topology().level >= Level::V3
-                && user.may(Operation::Write, Kind::TransactionalId, id)
+            request.adds_partitions && user.may(Operation::Write, Kind::TransactionalId, id)
         });
         let Some(id) = id.cloned() else {
             return Ok(());

@@ -362,17 +362,7 @@ pub(crate) fn log_options(old: &Settings, new: &Settings, named: &[Edit]) -> Log
     tiering::log_options(options, old, new, is_named)
 }
 
-/// Below feature level 2, the catalog stores only retention. This removes the other settings that
-/// release 0.1.1 accepted. The catalog refuses those that remain.
-pub(crate) fn drop_unstorable(settings: &mut Settings) {
-    let ignored = ["compression.type", MIN_INSYNC_REPLICAS, "segment.bytes", "segment.ms"];
-    settings.retain(|name, value| {
-        let is_default = ALL.iter().any(|it| it.0 == name && it.1 == Some(value));
-        is_retention(name) || !is_default && !ignored.contains(&name.as_str())
-    });
-}
-
-pub(crate) fn is_retention(name: &str) -> bool {
+fn is_retention(name: &str) -> bool {
     name == RETENTION_MS || name == RETENTION_BYTES
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringwood_core::frame::v2::Settings;
+use ringwood_core::frame::extension::Settings;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard;
 use serde::Serialize;

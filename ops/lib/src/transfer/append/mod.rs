@@ -58,7 +58,6 @@ pub async fn check(
     // Token 0 changes nothing, and reads the current one.
     match client.fence(log, 0).await {
         Err(AppendError::StaleToken { current }) if options.fence >= Some(current) => {}
-        Err(AppendError::NotUpgraded) => {}
         result => result.map_err(refused)?,
     }
     let mut is_repeat = false;

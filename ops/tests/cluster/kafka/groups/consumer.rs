@@ -10,7 +10,6 @@ use ringwood_testing::{Served, next_line};
 use serde_json::json;
 
 use super::*;
-use crate::compat::release;
 use crate::kafka::python::has_clients;
 
 /// The clients check that no partition has two owners or is lost, and that each record is read.
@@ -112,30 +111,22 @@ fn tools_and_metrics_show_a_member_until_its_session_ends() {
 }
 
 #[test]
-fn refusals_are_logged_and_release_0_1_2_sees_the_members() {
-    let Some(old) = release("0.1.2") else { return };
-    let (mut fleet, broker) =
-        (Fleet::start_with(&old, 1, "--logs t-0 --shards 1"), unused_address());
-    fleet.kill("n1");
-    fleet.binary = current().into();
+fn refusals_of_other_group_protocols_are_logged() {
+    let mut fleet = Fleet::init(1, "--logs t-0 --shards 1");
+    let broker = unused_address();
     let log = fleet.dir("server.log");
+    ringwood_testing::skip_journal_fill(&fleet.dir("n1"));
     let mut serve = fleet.command(&format!("serve n1 --spin never --kafka {broker}"));
     let serve = serve.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap());
     fleet.running.insert("n1".into(), Served(serve.spawn().unwrap()));
     fleet.await_health();
-    let raw = &mut Member::new(Raw::connect(&broker), "g", None).raw;
+    let mut raw = Raw::connect(&broker);
     let share = raw.call(1, &ShareGroupHeartbeatRequest::default());
     let streams = raw.call(0, &StreamsGroupHeartbeatRequest::default());
-    for code in [raw.call(1, &join("m")).error_code, share.error_code, streams.error_code] {
+    for code in [share.error_code, streams.error_code] {
         assert_eq!(result(code), Err(Code::UnsupportedVersion));
     }
-    for cause in ["needs feature level 3", "no share groups", "no streams groups"] {
+    for cause in ["no share groups", "no streams groups"] {
         eventually(cause, || std::fs::read_to_string(&log).unwrap().contains(cause));
     }
-
-    fleet.run("cluster upgrade --yes");
-    eventually("the member joins", || raw.call(1, &join("m")).error_code == 0);
-    fleet.binary = old;
-    assert_eq!(fleet.json("consumer describe g")["members"], json!(["m"]));
-    fleet.fails(5, "consumer seek g --topic t --to end --yes", "member");
 }

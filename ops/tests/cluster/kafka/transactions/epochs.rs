@@ -1,7 +1,5 @@
 //! An epoch for each transaction (KIP-890).
 
-use kafka_protocol::messages::ApiVersionsRequest;
-
 use super::*;
 
 impl Producer {
@@ -110,43 +108,4 @@ fn a_producer_gets_a_new_id_when_its_epochs_run_out_in_either_protocol() {
     next.begin(&brokers, "old", 1);
     next.end(&brokers, true).unwrap();
     brokers.assert_committed("last first old");
-}
-
-#[test]
-fn the_feature_waits_for_the_upgrade_of_the_cluster() {
-    let Some(released) = crate::compat::release("0.1.2") else {
-        return;
-    };
-    let mut brokers = Brokers {
-        fleet: Fleet::init_with(&released, 1, "--logs t-0,t-1,t-2"),
-        addresses: BTreeMap::new(),
-        serve_args: String::new(),
-    };
-    let restart = |brokers: &mut Brokers, binary: &str| {
-        (brokers.fleet.binary, _) =
-            (binary.into(), brokers.fleet.running.remove("n1").map(|it| it.end()));
-        brokers.serve("n1");
-        brokers.fleet.await_health();
-    };
-    let features = |brokers: &Brokers| {
-        let response = brokers.connect("n1").call(3, &ApiVersionsRequest::default());
-        let all = response.finalized_features.into_iter();
-        Vec::from_iter(all.map(|it| format!("{}={}", it.name, it.max_version_level)))
-    };
-    restart(&mut brokers, &released);
-    restart(&mut brokers, current());
-    assert!(features(&brokers).is_empty());
-    let mut producer = Producer::new(&brokers, "a", LONG_TIMEOUT_MS);
-    producer.begin(&brokers, "kept", 1);
-    assert_eq!(producer.renew(&brokers, true).unwrap().epoch, -1);
-
-    restart(&mut brokers, &released);
-    producer.begin(&brokers, "open", 2);
-    restart(&mut brokers, current());
-    brokers.fleet.run("cluster upgrade --yes");
-    eventually("the feature is announced", || {
-        features(&brokers).contains(&"transaction.version=2".into())
-    });
-    assert_eq!(producer.renew(&brokers, true).unwrap().epoch, 1);
-    brokers.assert_committed("kept open");
 }

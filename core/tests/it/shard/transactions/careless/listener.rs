@@ -4,7 +4,7 @@ use ringwood_core::client::relay::{
     Admission, Margins, OwnLeadership, Reach, RefusedReuse, Relay, SenderEvent,
 };
 use ringwood_core::client::{AppendError, Options, Sequencing};
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::{Nanos, Term};
 
 use super::kafka::{Accepted, Produce, Reply};

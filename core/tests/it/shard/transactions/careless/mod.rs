@@ -8,16 +8,17 @@ mod listener;
 mod producers;
 
 use ringwood_core::bugs::{Bug, inject};
-use ringwood_core::client::{FetchedBlocks, Isolation, StoredMessage};
+use ringwood_core::client::{Isolation, StoredMessage};
 use ringwood_core::frame::code::ReadMode;
 use ringwood_core::id::{GroupId, Nanos, Offset};
 
 use self::kafka::{Connection, Value};
 use self::listener::Listener;
 use self::producers::{Committed, Plain, Transactional};
-use super::{LONG, request, upgraded};
+use super::{LONG, request};
 use crate::support::Cluster;
 use crate::support::remote::Remote;
+use ringwood_core::shard::Shape;
 
 /// A tenth of the real one, so that a run has many timeouts.
 const PRODUCER_TIMEOUT_MIN: Nanos = Nanos::from_millis(100);
@@ -56,7 +57,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut cluster = upgraded(3, seed);
+        let mut cluster = Cluster::seeded(3, Shape::SMALL, seed);
         let mut world = Self {
             group: cluster.create(&[0, 1, 2]),
             listeners: Vec::from_iter((0..3).map(|node| Listener::new(node, cluster.now))),
@@ -154,7 +155,7 @@ impl World {
         if let Some(result) = self.reader.fetches.remove(&0) {
             if let Ok(fetched) = result {
                 let from = Offset(self.log.len() as u64);
-                self.log.extend(FetchedBlocks::from(fetched).messages(self.group, from).unwrap());
+                self.log.extend(fetched.messages(self.group, from).unwrap());
             }
             self.fetch();
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use ringwood_core::frame::v2::append::Operation;
+use ringwood_core::frame::extension::append::Operation;
 use ringwood_core::id::Nanos;
 
 use super::super::step;

@@ -2,11 +2,11 @@ use super::*;
 use crate::frame::Lane;
 use crate::frame::assembler::{Assembler, TagPolicy};
 use crate::frame::client::{Append, AppendReply, StatusRequest};
+use crate::frame::extension::Received;
+use crate::frame::extension::append::Conditions;
 use crate::frame::header::ClusterTag;
 use crate::frame::message::Body;
 use crate::frame::peer::{AppendEntries, AppendEntriesAck};
-use crate::frame::v2::Received;
-use crate::frame::v2::append::Conditions;
 use crate::frame::writer::{FrameWriter, PayloadClaim, padding};
 use crate::id::ClusterId;
 use crate::log::test_rng::Rng;
@@ -74,7 +74,7 @@ fn receive(stream: &[u8], chunk_size: usize, gate: Gate) -> Result<Vec<Seen>, Re
     assembler.set_gate(gate);
     for chunk in stream.chunks(chunk_size) {
         assembler.push(chunk);
-        while let Some(Received::V1(frame)) = assembler.next_any()? {
+        while let Some(Received::Frame(frame)) = assembler.next()? {
             frame.message()?;
             let (body, payload) = (frame.body.to_vec(), frame.payload().contiguous().to_vec());
             seen.push((frame.kind(), body, frame.header.payload_sum, payload));
@@ -180,8 +180,8 @@ fn a_stream_that_ends_in_a_payload_yields_its_beginning() {
     let bytes = pack(&frames).concat();
     let mut assembler = Assembler::new(TagPolicy::Exact(tag()));
     assembler.push(&bytes[..bytes.len() - 200]);
-    assert!(assembler.next_any().unwrap().is_some());
-    assert!(assembler.next_any().unwrap().is_none());
+    assert!(assembler.next().unwrap().is_some());
+    assert!(assembler.next().unwrap().is_none());
     let cut = assembler.cut().unwrap();
     assert!(cut.message().is_ok() && cut.payload().contiguous() == &frames[1].1[0][..3_000]);
 }

@@ -1,4 +1,4 @@
-//! The fenced trim: a `TrimRequest` whose body ends with a fencing token. It needs feature level 5.
+//! The fenced trim: a `TrimRequest` whose body ends with a fencing token.
 //!
 //! The assembler presents it as a `TrimRequest`, so it is routed, authorised and answered as one.
 

@@ -102,32 +102,8 @@ impl Node {
 }
 
 #[test]
-fn what_0_1_3_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    update_roll_back_upgrade_and_restore("0.1.3");
-}
-
-#[test]
-fn what_0_1_4_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    update_roll_back_upgrade_and_restore("0.1.4");
-}
-
-#[test]
-fn what_0_1_5_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    update_roll_back_upgrade_and_restore("0.1.5");
-}
-
-#[test]
-fn what_0_1_6_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    update_roll_back_upgrade_and_restore("0.1.6");
-}
-
-#[test]
-fn what_0_1_7_stores_outlasts_an_update_a_rollback_the_upgrade_and_a_restore() {
-    update_roll_back_upgrade_and_restore("0.1.7");
-}
-
-fn update_roll_back_upgrade_and_restore(version: &str) {
-    let Some(old) = &release(version) else { return };
+fn what_the_last_release_stores_outlasts_an_update_a_rollback_and_a_restore() {
+    let Some(old) = &release(super::NEWEST) else { return };
     let fleet = Fleet::init_with(old, 1, "--logs t-0 --shards 1");
     let [archive, backup] = ["archive", "backup"].map(|it| fleet.dir(it).display().to_string());
     fleet.run("cert init");
@@ -149,7 +125,6 @@ fn update_roll_back_upgrade_and_restore(version: &str) {
         node.assert_has(round, old);
         node.write(round, epoch);
     }
-    node.fleet.run("cluster upgrade --yes");
     node.assert_has(4, old);
     node.fleet.run(&format!("backup create {backup}"));
     node.restore(&backup).assert_has(4, old);

@@ -1,4 +1,4 @@
-//! What a shard's clocks say. Wire version 5 added it.
+//! What a shard's clocks say.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -57,8 +57,6 @@ codes! {
         StaleToken = 64 "stale_token",
         /// The reply's offset is the log's committed end.
         EndMismatch = 65 "end_mismatch",
-        /// The cluster still writes the formats of 0.1.0.
-        NotUpgraded = 66 "not_upgraded",
         /// Other records are stored under this sequence.
         SequenceConflict = 67 "sequence_conflict",
         /// The producer is new or was evicted, and the sequence is not 0.
@@ -100,18 +98,18 @@ pub struct Conditions {
     pub operation: Operation,
     /// Records may have attributes.
     pub has_attributes: bool,
-    /// The payload is a Kafka batch. It needs feature level 2.
+    /// The payload is a Kafka batch.
     pub is_batch: bool,
     /// The records belong to the producer's open transaction.
     pub is_transactional: bool,
-    /// The payload is the stub of a large append. It needs feature level 3.
+    /// The payload is the stub of a large append.
     pub is_large: bool,
     /// The batch uses the sequence of its producer's newest batch again, if that batch starts at or below this
     /// offset. It excludes `if_end`, and needs feature level 6.
     pub reuses: Option<u64>,
 }
 
-/// How long an append's records were in the client before this attempt. Wire version 5 added it.
+/// How long an append's records were in the client before this attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Waited {
     pub(crate) oldest_us: u32,
@@ -220,9 +218,9 @@ mod tests {
     use crate::frame::Gate;
     use crate::frame::assembler::{Assembler, TagPolicy};
     use crate::frame::client::Append;
+    use crate::frame::extension::Received;
     use crate::frame::header::ClusterTag;
     use crate::frame::message::Message;
-    use crate::frame::v2::Received;
     use crate::frame::writer::FrameWriter;
     use crate::id::ClusterId;
 
@@ -249,14 +247,14 @@ mod tests {
         for at in 1..bytes.len() {
             let mut assembler = Assembler::new(TagPolicy::Exact(tag));
             assembler.push(&bytes[..at]);
-            assert!(matches!(assembler.next_any(), Ok(None)));
+            assert!(matches!(assembler.next(), Ok(None)));
             assembler.push(&bytes[at..]);
-            let Ok(Some(Received::V1(frame))) = assembler.next_any() else { panic!("no frame") };
+            let Ok(Some(Received::Frame(frame))) = assembler.next() else { panic!("no frame") };
             assert!(matches!(frame.message(), Ok(Message::Append(body)) if body.group == 7));
             assert_eq!(Conditions::of(&frame), Some(conditions));
             assembler.set_gate(Gate::Hello);
             assembler.push(&bytes[..]);
-            assert!(assembler.next_any().is_err());
+            assert!(assembler.next().is_err());
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Messages added by wire version 2.
+//! The extension messages, which have the kinds from 64 on.
 //!
-//! They use the version 1 frame header, with kinds from 64 on. [`Kind`] is a released exhaustive
-//! enum, so these kinds have their own. Except for [`append`] and [`batch`], they are rare control
+//! Except for [`append`] and [`batch`], they are rare control
 //! messages without a payload, and are decoded into owned values. The protocol pages in
 //! `docs/reference` have the layouts.
 
@@ -34,22 +33,7 @@ use super::writer::padding;
 use super::{Frame, Gate, Kind, Lane};
 use crate::limits::{FRAME_ALIGN, FRAME_BODY_SIZE_MAX, GROUP_COUNT_MAX};
 
-/// The value of `Hello::version_max` from a caller that reads these messages.
-pub const VERSION: u8 = 2;
-/// The same from a node that supports feature level 2, or from a client that reads its blocks.
-pub(crate) const VERSION_3: u8 = 3;
-/// The same from a node that supports feature level 3.
-pub(crate) const VERSION_4: u8 = 4;
-/// The same from a node that supports feature level 4, or from a client that reads [`ClusterState`].
-pub const VERSION_5: u8 = 5;
-/// The same from a node or a client that supports feature level 5.
-#[doc(hidden)]
-pub const VERSION_6: u8 = 6;
-/// The same from a node or a client that supports feature level 6.
-#[doc(hidden)]
-pub const VERSION_7: u8 = 7;
-
-/// Errors name a version 1 kind. A damaged version 2 frame is reported as a damaged handshake.
+/// Errors name a [`Kind`]. A damaged extension message is reported as a damaged handshake.
 pub(super) const REPORTED_KIND: Kind = Kind::Hello;
 
 /// Follows a peer's `Hello`. Names the node that it expects, and the configuration that both must share.
@@ -78,7 +62,7 @@ pub struct Accept {
     pub node: u64,
 }
 
-/// Tells a caller how much of its connection has arrived. Wire version 7 added it.
+/// Tells a caller how much of its connection has arrived.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
     /// The bytes since the start of the connection, without those of TLS.
@@ -87,7 +71,7 @@ pub struct Receipt {
     pub step: u64,
 }
 
-/// Precedes the `Welcome` to a version 2 client: the node's shards and retention settings.
+/// Precedes the `Welcome` to a client: the node's shards and retention settings.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The node's topology revision.
@@ -152,21 +136,21 @@ pub struct GroupTerm {
     pub group: u32,
 }
 
-/// Says that new clients cannot connect to the sender, so it should lead no log. Wire version 5 added it.
+/// Says that new clients cannot connect to the sender, so it should lead no log.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CertificateExpired {
     /// Zero.
     pub reserved: u64,
 }
 
-/// Asks a leader to slow its producers, because the sender's segment writes are behind. Wire version 5 added it.
+/// Asks a leader to slow its producers, because the sender's segment writes are behind.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IntakeLimit {
     /// What the sender takes from each leader; 0 lifts the limit.
     pub bytes_per_second: u64,
 }
 
-/// How long a follower took for the blocks that it acknowledges from now on. Wire version 5 added it.
+/// How long a follower took for the blocks that it acknowledges from now on.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FollowerTimes {
     /// In its turns, and in stalls of its thread.
@@ -178,8 +162,7 @@ pub struct FollowerTimes {
 /// The longest [`Probe::troubled`].
 pub(crate) const TROUBLED_COUNT_MAX: usize = 64;
 
-/// `Fetch::mode` of a linearizable read that may use the leader's lease. Nodes that do not know the
-/// code confirm the read with a quorum.
+/// `Fetch::mode` of a linearizable read that may use the leader's lease.
 pub const LEASE_READ_MODE: u8 = 3;
 
 /// The request is not authorised. The code is the same in `Refused::reason`, `AppendReply::reason`
@@ -188,7 +171,7 @@ pub const DENIED: u8 = append::Reason::Denied.code();
 
 macro_rules! messages {
     ($($name:ident = $code:literal, $gate:pat, $size_max:expr;)*) => {
-        /// A version 2 message.
+        /// An extension message.
         #[derive(Clone, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Message {
@@ -269,13 +252,13 @@ impl Message {
     }
 }
 
-/// A received frame of either wire version.
+/// A received frame.
 #[derive(Debug)]
 pub enum Received<'a> {
-    /// A version 1 frame, read in place.
-    V1(Frame<'a>),
-    /// A version 2 message.
-    V2(Message),
+    /// A frame of a [`Kind`], read in place.
+    Frame(Frame<'a>),
+    /// An extension message.
+    Extension(Message),
 }
 
 #[cfg(test)]
@@ -423,7 +406,7 @@ mod tests {
         let mut messages = Vec::new();
         for chunk in bytes.chunks(chunk_size) {
             assembler.push(chunk);
-            while let Some(Received::V2(message)) = assembler.next_any()? {
+            while let Some(Received::Extension(message)) = assembler.next()? {
                 messages.push(message);
             }
         }
