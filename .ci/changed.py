@@ -41,7 +41,7 @@ PATHS = {
     "faults": r"core/(src/(raft|log|bugs)|tests/(bugs|exhaustive|support|it/raft))|net/(src/(disk|ring)|tests/faults)",
     "clients": r"net/kafka/src/|ops/.*\b(kafka|web|backup|tiering|logins|namespaces|oauth)\b",
     "compat": r"core/(src/(frame|catalog|topology)|tests/golden)|net/(src/config|examples)"
-    r"|ops/tests/cluster/(compat|model)",
+    r"|ops/tests/cluster/(compat|model)|ops/tests/fixtures/",
     "deploy": r"ops/deploy/",
     "inventory": r"ops/tests/cluster/main\.rs|.*/tests/[^/]*\.rs",
 }
