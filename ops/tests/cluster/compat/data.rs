@@ -1,266 +1,61 @@
-//! Data directories that one version writes and another opens.
+//! Data directories that this release has written, and an earlier one opens or refuses.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use ringwood_core::frame::sum::crc32c;
-use ringwood_net::client::Client;
-use ringwood_testing::{
-    HANG_TIMEOUT, Nodes, Served, command, current, eventually, exits, feed, json, skip,
-    skip_journal_fill, start, succeed, tempdir, unused_address,
-};
-use serde_json::Value;
+use ringwood_testing::{Nodes, Served, command, current, eventually, exits, tempdir};
 
-use super::{assert_log, lines, release, released, trim};
+use super::stored::{Fixture, await_current_level};
+use super::{NEWEST, release, released};
 
-/// Uses a single node, so that no peer can replace what the new binary fails to read.
-fn open_released_directory(end: fn(Served)) {
-    let Some(old) = &released() else { return };
-    let home = tempdir();
-    let nodes = Nodes::init(old, home.path(), 1, "--logs trimmed,segment,journal,empty");
-    let dir = &nodes.dirs[0];
-    // Name, first offset, end offset, record size.
-    let logs = [
-        ("trimmed", 1_150, 1_250, 60_000),
-        ("segment", 0, 5_000, 1_000),
-        ("journal", 7, 100, 10),
-        ("empty", 0, 0, 10),
-    ];
-    let served = nodes.serve_all(old, "");
-    for (log, first, end, size) in logs {
-        nodes.run(old, &format!("append {log} --timeout 60s"), &lines(0..end, size));
-        nodes.run(old, &trim(old, log, first), "");
-    }
-    eventually("one segment is deleted and others are written", || {
-        let has = |name| dir.join(name).exists();
-        !has("log-1/segment-00000000") && has("log-1/segment-00000001") && has("log-2")
-    });
-    served.into_iter().for_each(end);
-
-    succeed(command(current(), "verify").arg(dir), "");
-    let served = nodes.serve_all(current(), "");
-    for (position, (log, first, end, size)) in logs.into_iter().enumerate() {
-        nodes.run(current(), &format!("append {log}"), &lines(end..end + 50, size));
-        assert_log(&nodes, current(), log, first, &lines(first..end + 50, size));
-        // A recovered trim shows only once the new term has committed, which the append proves.
-        let status = json(&feed(&mut nodes.client(current(), "status -o json"), b""));
-        assert_eq!(status["logs"][position]["first_offset"], first.to_string());
-    }
-    // The old release must still open the directory, even after a log's last segment is deleted.
-    nodes.run(current(), "log trim segment --before 5049 --yes", "");
-    nodes.run(current(), "log trim trimmed --before 1300 --yes", "");
-    eventually("the last segment is deleted", || !dir.join("log-1/segment-00000001").exists());
-    served.into_iter().for_each(end);
-    succeed(command(current(), "verify").arg(dir), "");
-    let _served = nodes.serve_all(old, "");
-    assert_log(&nodes, old, "segment", 5_049, &lines(5_049..5_050, 1_000));
-    nodes.run(old, "append trimmed", "next\n");
-    assert_log(&nodes, old, "trimmed", 1_300, "next\n");
+#[test]
+fn the_newest_release_reopens_its_directory_after_this_one_is_killed() {
+    roll_back(&format!("{NEWEST}/stopped"), drop);
 }
 
 #[test]
-fn a_cleanly_stopped_released_directory_opens_whole() {
-    open_released_directory(Served::end);
+fn the_newest_release_opens_a_directory_that_this_one_has_raised_from_level_0() {
+    roll_back("0.1.0/stopped", Served::end);
 }
 
-#[test]
-fn a_killed_released_directory_opens_whole() {
-    open_released_directory(drop);
-}
-
-/// The binaries that open a directory of 0.1.1 in turn, and whether each runs `cluster upgrade`.
-fn successors(old: &str) -> [(&str, bool); 4] {
-    [(current(), false), (old, false), (current(), true), (current(), false)]
-}
-
-#[test]
-fn leases_users_and_kafka_offsets_of_0_1_1_are_kept() {
-    let Some(old) = &release("0.1.1") else { return };
-    if command("kcat", "-V").output().is_err() {
-        return skip("needs kcat");
-    }
-    let (home, broker) = (tempdir(), unused_address());
-    let nodes = Nodes::init(old, home.path(), 1, "--logs app-0,deleted");
-    let at_home = |binary: &str, args: &str| {
-        let mut command = nodes.client(binary, args);
-        command.current_dir(&home).env("RINGWOOD_TLS_CERT", "certs/admin.crt");
-        command
+/// Uses a single node, so that no peer can replace what the release fails to read.
+fn roll_back(name: &str, end: fn(Served)) {
+    let Some(old) = release(NEWEST) else { return };
+    let mut fixture = Fixture::extract(name);
+    let dir = fixture.fleet.dir("n1");
+    fixture.serve("n1");
+    await_current_level(&fixture.fleet);
+    fixture.abort_open_transaction();
+    fixture.append_to_all_logs();
+    let segment = dir.join("log-1/segment-00000000");
+    assert!(segment.exists());
+    fixture.trim_all_records("segment");
+    eventually("the log's last segment is deleted", || !segment.exists());
+    // A kill can come before a checkpoint refers to the newest shared file, and the next start then deletes it.
+    let shared_file_count = || {
+        let files = fs::read_dir(dir.join("shared")).into_iter().flatten().flatten();
+        files.filter(|file| file.path().extension().is_some_and(|kind| kind == "journal")).count()
     };
-    let run = |binary: &str, args: &str| succeed(&mut at_home(binary, args), "");
-    let code = |args: &str| feed(&mut at_home(current(), args), b"").status.code();
-    let serve = |binary: &str| {
-        let args = format!("serve n1 --spin never --tls-cert certs/n1.crt --kafka {broker}");
-        let served = start(&mut at_home(binary, &args));
-        eventually("the node is healthy", || code("status") == Some(0));
-        served
-    };
-    let consume = |count: usize| {
-        let args = format!(
-            "120 kcat -q -m 60 -b {broker} -X ssl.ca.location=certs/ca.crt \
-             -X security.protocol=sasl_ssl -X sasl.mechanism=SCRAM-SHA-256 -X sasl.username=bob \
-             -X sasl.password=correct-horse -X auto.offset.reset=earliest -c {count} -G billing app"
-        );
-        run("timeout", &args)
-    };
-    run(old, "cert init");
-    run(old, "cert issue --user bob");
-    run(old, &format!("cert issue --node n1 --host {}", nodes.addresses[0]));
-    skip_journal_fill(&nodes.dirs[0]);
-    let mut served = serve(old);
-    for args in [
-        "user grant bob read --topics app --groups billing --leases held",
-        "log create created --retain-for 7d --wait",
-        "log delete deleted --yes",
-        "lease acquire held --holder a --ttl 1h",
-        "lease acquire released --holder b --ttl 1h",
-        "lease release released --holder b",
-    ] {
-        run(old, args);
-    }
-    succeed(&mut at_home(old, "user password bob"), "correct-horse\n");
-    succeed(&mut at_home(old, "append app-0"), "a\nb\nc\n");
-    assert_eq!(consume(2), "a\nb\n");
-    let acquire = |name: &str| -> u64 {
-        let args = format!("lease acquire {name} --holder a --ttl 1h -o json");
-        let lease = json(&feed(&mut at_home(old, &args), b""));
-        lease["token"].as_str().unwrap().parse().unwrap()
-    };
-    let (held, last) = (acquire("held"), acquire("last"));
-    run(old, "lease release last --holder a");
-    run(old, &format!("log fence created {last}"));
-    // The old client must show the same state, whichever release the node runs.
-    let views = || {
-        [
-            "user list",
-            "log list",
-            "log fence created",
-            "consumer describe billing",
-            "--tls-cert certs/bob.crt lease list",
-        ]
-        .map(|args| serde_json::from_str::<Value>(&run(old, &format!("{args} -o json"))).unwrap())
-    };
-    let expected = views();
-    assert_eq!(expected[3]["partitions"][0]["committed"], "2");
-    assert_eq!(expected[4]["leases"][0]["token"], held.to_string());
-
-    for (binary, upgrades) in successors(old) {
-        served.end();
-        served = serve(binary);
-        if upgrades {
-            run(current(), "cluster upgrade --yes");
+    for round in 0.. {
+        if shared_file_count() >= 2 {
+            break;
         }
-        assert_eq!(views(), expected, "{binary}");
-        run(binary, &format!("lease renew held --token {held}"));
-        assert_eq!(code("lease acquire held --holder b"), Some(5));
-        assert_eq!(code("--tls-cert certs/bob.crt read app-0"), Some(0));
-        assert_eq!(code("--tls-cert certs/bob.crt read created"), Some(8));
+        assert!(round < 100, "the busy log gets no shared files");
+        fixture.append_megabytes("journal", 8);
     }
-    assert!(acquire("released") > last);
-    assert_eq!(consume(1), "c\n");
-}
 
-#[tokio::test]
-async fn linked_segments_and_packs_of_0_1_1_open_whole() {
-    open_files("0.1.1", &[LINKED, PACKS]).await;
-}
-
-#[tokio::test]
-async fn linked_segments_and_packs_of_0_1_4_open_whole() {
-    open_files("0.1.4", &[LINKED, PACKS]).await;
-}
-
-#[tokio::test]
-async fn shared_files_of_0_1_5_open_whole() {
-    open_files("0.1.5", &[SHARED]).await;
-}
-
-#[tokio::test]
-async fn shared_files_of_0_1_6_open_whole() {
-    open_files("0.1.6", &[SHARED]).await;
-}
-
-#[tokio::test]
-async fn shared_files_of_0_1_7_open_whole() {
-    open_files("0.1.7", &[SHARED]).await;
-}
-
-/// The folder and the suffix of a kind of file.
-type Files = (&'static str, &'static str);
-
-const LINKED: Files = ("log-1", ".journal");
-const SHARED: Files = ("shared", ".journal");
-const PACKS: Files = ("packs", "");
-
-/// `kinds` has the files that one busy log gets, and optionally those that many quiet ones get.
-async fn open_files(version: &str, kinds: &[Files]) {
-    let Some(old) = &release(version) else { return };
-    let home = tempdir();
-    let logs: Vec<_> = (0..1_000).map(|log| format!("log-{log}")).collect();
-    let nodes = Nodes::init(old, home.path(), 1, &format!("--logs {}", logs.join(",")));
-    let dir = &nodes.dirs[0];
-    let connect = async || {
-        let builder = Client::builder().endpoints(&nodes.addresses);
-        let builder = builder.append_timeout(HANG_TIMEOUT).request_timeout(HANG_TIMEOUT);
-        builder.connect().await.unwrap()
-    };
-    let record = |log: usize, offset: u64| {
-        format!("{log:07} {offset:07} ").repeat(if log == 0 { 16_000 } else { 250 })
-    };
-    let file_count = |(folder, suffix): Files| {
-        let files = fs::read_dir(dir.join(folder)).into_iter().flatten().flatten();
-        let is_wanted = |file: &fs::DirEntry| {
-            file.file_name().to_string_lossy().ends_with(suffix)
-                && file.metadata().is_ok_and(|it| it.len() > 1 << 20)
-        };
-        files.filter(is_wanted).count()
-    };
-    let mut served = nodes.serve_all(old, "--spin never");
-    let (client, mut ends) = (connect().await, vec![0; logs.len()]);
-    let loads = [vec![0; 16], Vec::from_iter(1..logs.len())];
-    for (targets, &kind) in loads.into_iter().zip(kinds) {
-        // The kill can come before a checkpoint refers to the newest shared file, and the next start then deletes it.
-        let wanted_count = if kind == SHARED { 2 } else { 1 };
-        let started = Instant::now();
-        while file_count(kind) < wanted_count {
-            assert!(started.elapsed() < HANG_TIMEOUT, "too few files of {kind:?}");
-            let mut pending = Vec::new();
-            for &log in &targets {
-                pending.push(client.enqueue(&logs[log], record(log, ends[log])).await);
-                ends[log] += 1;
-            }
-            for outcome in pending {
-                assert!(outcome.await.offset().is_some());
-            }
-        }
+    for binary in [&old, current()] {
+        end(fixture.fleet.running.remove("n1").unwrap());
+        fixture.fleet.binary = binary.into();
+        fixture.verify("n1");
+        fixture.serve("n1");
+        fixture.fleet.binary = current().into();
+        fixture.assert_content();
+        fixture.assert_writers_are_remembered();
+        fixture.append_to_all_logs();
     }
-    for (turn, (binary, upgrades)) in successors(old).into_iter().enumerate() {
-        served.clear();
-        assert!(kinds.iter().all(|it| file_count(*it) > 0), "a file is missing in turn {turn}");
-        served = nodes.serve_all(binary, "--spin never");
-        if upgrades {
-            nodes.run(current(), "cluster upgrade --yes", "");
-            continue;
-        }
-        let client = connect().await;
-        // What an earlier turn loses stays lost, so only the last one reads every log.
-        let step = if turn == 3 { 1 } else { 16 };
-        for (log, end) in ends.iter_mut().enumerate().step_by(step) {
-            let mut tail = client.tail(&logs[log], 0);
-            for offset in 0..*end {
-                let is_kept = tail.next().await.unwrap().bytes == record(log, offset);
-                assert!(is_kept, "{binary}: log {log}, offset {offset}");
-            }
-            if log % 64 == 0 {
-                let outcome = client.append(&logs[log], record(log, *end)).await;
-                assert_eq!(outcome.offset(), Some(*end));
-                *end += 1;
-            }
-        }
-    }
-    served.into_iter().for_each(Served::end);
-    succeed(command(current(), "verify").arg(dir), "");
 }
 
 /// A checksum of every file below `dir`.

@@ -1,48 +1,19 @@
-//! Compacted logs, open transactions and backups, between a release and this one.
+//! Compacted logs, open transactions and backups, between the newest release and this one.
 
 use kafka_protocol::messages::EndTxnRequest;
 use ringwood_testing::kafka::Raw;
 use ringwood_testing::kafka::transaction::begin;
 use ringwood_testing::{Fleet, current, eventually, unused_address};
 
-use super::{release, trim};
+use super::{NEWEST, release, trim};
 
 fn value(key: usize, round: usize) -> String {
     format!("{key} {round} {}", "x".repeat(500))
 }
 
 #[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_2_and_this_release() {
-    pass_both_ways("0.1.2");
-}
-
-#[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_3_and_this_release() {
-    pass_both_ways("0.1.3");
-}
-
-#[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_4_and_this_release() {
-    pass_both_ways("0.1.4");
-}
-
-#[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_5_and_this_release() {
-    pass_both_ways("0.1.5");
-}
-
-#[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_6_and_this_release() {
-    pass_both_ways("0.1.6");
-}
-
-#[test]
-fn compacted_logs_open_transactions_and_backups_pass_between_0_1_7_and_this_release() {
-    pass_both_ways("0.1.7");
-}
-
-fn pass_both_ways(version: &str) {
-    let Some(old) = &release(version) else { return };
+fn compacted_logs_open_transactions_and_backups_pass_between_the_newest_release_and_this_one() {
+    let Some(old) = &release(NEWEST) else { return };
     let (mut fleet, broker) = (Fleet::init_with(old, 1, "--logs t-0 --shards 1"), unused_address());
     let (backup, serve_args) =
         (fleet.dir("backup").display().to_string(), format!("--kafka {broker}"));

@@ -4,6 +4,7 @@ mod clients;
 mod data;
 mod features;
 mod rollback;
+mod stored;
 mod upgrade;
 
 use std::ops::Range;
