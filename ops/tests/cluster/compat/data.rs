@@ -1,6 +1,6 @@
 //! Data directories that this release has written, and an earlier one opens or refuses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use super::{NEWEST, release, released};
 
 #[test]
 fn the_newest_release_reopens_its_directory_after_this_one_is_killed() {
-    roll_back(&format!("{NEWEST}/stopped"), drop);
+    roll_back(&format!("{NEWEST}/killed"), drop);
 }
 
 #[test]
@@ -34,12 +34,16 @@ fn roll_back(name: &str, end: fn(Served)) {
     fixture.trim_all_records("segment");
     eventually("the log's last segment is deleted", || !segment.exists());
     // A kill can come before a checkpoint refers to the newest shared file, and the next start then deletes it.
-    let shared_file_count = || {
-        let files = fs::read_dir(dir.join("shared")).into_iter().flatten().flatten();
-        files.filter(|file| file.path().extension().is_some_and(|kind| kind == "journal")).count()
+    let shared_files = || {
+        let entries = fs::read_dir(dir.join("shared")).into_iter().flatten().flatten();
+        let paths = entries.map(|entry| entry.path());
+        BTreeSet::from_iter(
+            paths.filter(|path| path.extension().is_some_and(|kind| kind == "journal")),
+        )
     };
+    let stored_files = shared_files();
     for round in 0.. {
-        if shared_file_count() >= 2 {
+        if shared_files().difference(&stored_files).count() >= 2 {
             break;
         }
         assert!(round < 100, "the busy log gets no shared files");
