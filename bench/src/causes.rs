@@ -99,7 +99,7 @@ type Means = BTreeMap<(Part, Option<NodeId>), f64>;
 
 impl Causes {
     /// Explains the appends between two snapshots. `tally` is `None` if the load came from elsewhere.
-    /// Returns `None` if too few were timed, as with leaders of release 0.1.3.
+    /// Returns `None` if too few were timed.
     #[must_use]
     pub fn new(
         before: &Snapshot,

@@ -120,9 +120,9 @@ pub const START_COUNT_MAX: usize = 64;
 /// Groups per shard. This bounds the heartbeat frame and the state rewritten at the start of a journal file.
 pub const GROUP_COUNT_MAX: usize = 10_240;
 
-/// Producers that a group tracks. The least recently active one is evicted first.
+/// Producers in a table of the original format. The least recently active one is evicted first.
 pub const PRODUCER_COUNT_MAX: usize = 256;
-/// Producers that a log of an upgraded cluster remembers. Its checkpoint must fit in one flush.
+/// Producers that a log remembers. Its checkpoint must fit in one flush.
 pub const LOG_PRODUCER_COUNT_MAX: usize = 12_288;
 /// The most bytes that one producer takes in a checkpoint.
 pub(crate) const EXTENDED_PRODUCER_SIZE_MAX: usize = 24 + PRODUCER_WINDOW * 17;

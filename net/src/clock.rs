@@ -9,7 +9,6 @@ use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
-#[doc(hidden)]
 pub use self::node_clocks::NodeClocks;
 
 /// Nanoseconds since boot, including time spent suspended.

@@ -17,7 +17,6 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 /// Like [`read`], for a file of at most this many MiB.
-#[doc(hidden)]
 pub fn read_up_to(path: &Path, mib_max: u64) -> io::Result<String> {
     let (mut bytes, size_max) = (Vec::new(), mib_max << 20);
     let size = File::open(path)?.take(size_max + 1).read_to_end(&mut bytes)?;

@@ -16,9 +16,9 @@ use crate::topology::Level;
 pub enum Request {
     /// [`Overview`](super::Overview). It is answered even if the catalog has no quorum.
     Overview,
-    /// `BTreeMap<String, u64>`: the known sizes of logs, by name. Release 0.1.1 refuses it.
+    /// `BTreeMap<String, u64>`: the known sizes of logs, by name.
     Sizes,
-    /// `BTreeMap<String, ArchivedPart>`, by the name of the log. Release 0.1.2 refuses it.
+    /// `BTreeMap<String, ArchivedPart>`, by the name of the log.
     ArchivedParts,
     /// `u64`: a revision that includes every change committed before the request.
     Revision,
@@ -26,7 +26,7 @@ pub enum Request {
     Plan(Option<Change>),
     /// [`Stamp`](super::request::Stamp), for the guard of the write that follows on this connection.
     Stamp,
-    /// [`Accepted`]. `id` is random, and the same in every copy. Release 0.1.1 sends no guard.
+    /// [`Accepted`]. `id` is random, and the same in every copy.
     Apply {
         id: u64,
         guard: Guard,
@@ -43,7 +43,7 @@ pub enum Request {
     Operation(u64),
     /// `()` if every log keeps a live majority without this node.
     SafeToStop(String),
-    /// The same without all of these nodes. Release 0.1.3 refuses it.
+    /// The same without all of these nodes.
     SafeToStopAll(Vec<String>),
     /// `()`, once every node has been told to balance its leaders.
     BalanceLeaders,
@@ -51,15 +51,15 @@ pub enum Request {
     Lease { id: u64, guard: Guard, command: lease::Command },
     /// `Vec<LeaseInfo>`.
     Leases,
-    /// `Vec<LeaseInfo>`: those whose names start with this text. Release 0.1.1 refuses it.
+    /// `Vec<LeaseInfo>`: those whose names start with this text.
     LeasesWithPrefix(String),
     /// `Option<LeaseInfo>` and an offset of at least `offset`, once `until` holds or after a short wait.
     WatchLease { name: String, offset: u64, until: lease::Until },
     /// `Vec<UserReply>`.
     Users,
-    /// `(Vec<Acl>, Vec<QuotaRule>)`. Release 0.1.2 refuses it.
+    /// `(Vec<Acl>, Vec<QuotaRule>)`.
     AclsAndQuotas,
-    /// `()` if the user has this right on this name. Release 0.1.4 refuses it.
+    /// `()` if the user has this right on this name.
     CheckRight(Right, Resource, String),
     /// A request from another node, about the answering node only.
     Local(Local),
@@ -87,17 +87,17 @@ impl Request {
 pub enum Local {
     /// `Vec<ReplicaSummary>`.
     Replicas,
-    /// `Option<Disk>`. Release 0.1.1 refuses this request and the next two.
+    /// `Option<Disk>`.
     Disk,
     /// `Vec<LogSize>`.
     Sizes,
     /// `Vec<Obstacle>`.
     Obstacles,
-    /// `(Option<Disk>, Option<Expiries>)`. Release 0.1.1 refuses it.
+    /// `(Option<Disk>, Option<Expiries>)`.
     Vitals,
     /// `Vec<Election>`: the elections that the node has won recently.
     Elections,
-    /// `Timings`: where the time of the node's appends has gone. Release 0.1.3 refuses it.
+    /// `Timings`: where the time of the node's appends has gone.
     Timings,
     /// [`Catalog`](super::Catalog).
     Snapshot,
@@ -106,19 +106,18 @@ pub enum Local {
     Compare {
         revision: u64,
         address: String,
-        /// A history to which the node may have to give way. Release 0.1.5 ignores it.
+        /// A history to which the node may have to give way.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lineage: Option<Box<Lineage>>,
-        /// Lets the node report a caller that it has removed. Release 0.1.6 ignores it.
+        /// Lets the node report a caller that it has removed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sender: Option<Sender>,
     },
     /// `Option<Objection>`: why the node's cluster refuses this history, if that cluster has a quorum.
-    /// Release 0.1.6 refuses this request and the next.
     Refuses(Box<Lineage>),
     /// `Vec<String>`: the warnings about the outsiders that the node has met.
     Outsiders,
-    /// What the node has found wrong with its own certificates and settings. Release 0.1.6 refuses it.
+    /// What the node has found wrong with its own certificates and settings.
     SelfCheck,
     /// `()`, once the node's shards have applied this revision.
     AwaitRevision(u64),
@@ -130,12 +129,12 @@ pub enum Local {
     LatestLevel,
     /// `()`.
     BalanceLeaders,
-    /// Whatever the node's Kafka listener answers. Release 0.1.2 refuses it.
+    /// Whatever the node's Kafka listener answers.
     Listener(serde_json::Value),
     /// `Option<String>`: why the node cannot use the archive with this location and id.
     ProbeArchive(String, u64),
     /// `Option<bool>`: whether the archive at this location has an object with this path and size, if the node
-    /// can tell. Release 0.1.4 refuses this request and the next two.
+    /// can tell.
     FindObject(String, String, u64),
     /// `Option<Duration>`: the time since all nodes started, if the node knows it.
     RunAge,
@@ -143,7 +142,7 @@ pub enum Local {
     Clock,
     /// `Vec<String>`: what healing waits for, if the node leads the catalog. From level 5 on.
     Healing,
-    /// `Option<Lineage>`. Release 0.1.4 refuses it.
+    /// `Option<Lineage>`.
     Lineage,
     /// `Result<Imported, ImportError>`. A zero byte and the blocks follow the request's JSON.
     Import(Import),

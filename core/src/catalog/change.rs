@@ -217,7 +217,6 @@ pub struct LogOptions {
     pub(super) record_size_max: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) storage: StorageChange,
-    /// Release 0.1.6 ignores it.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) is_topic: bool,
 }

@@ -36,7 +36,7 @@ pub struct Entry {
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::large_enum_variant, reason = "entries are applied one at a time")]
 pub enum Action {
-    /// Starts the catalog and enables the formats that release 0.1.0 cannot read.
+    /// Starts the catalog.
     Found {
         founding: u32,
         addresses: BTreeMap<NodeId, String>,

@@ -16,7 +16,7 @@ pub struct Expiry {
     pub at: i64,
     /// Warnings start at this time.
     pub warn_at: i64,
-    /// Which node's or user's certificate it is. Release 0.1.3 does not report that.
+    /// Which node's or user's certificate it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<CertificateId>,
 }

@@ -68,7 +68,7 @@ impl Health {
         self.observe_faults(node, replicas);
     }
 
-    /// Adds only what is wrong. Release 0.1.4 reports a stalled disk nowhere else.
+    /// Adds only what is wrong.
     pub fn observe_faults(&mut self, node: NodeId, replicas: &[ReplicaSummary]) {
         let unfit = replicas.iter().filter(|it| !it.is_healthy);
         self.unfit.extend(unfit.map(|it| (it.group, node)));
@@ -207,7 +207,7 @@ impl Catalog {
         let nodes = names.iter().map(|name| self.find_node(name));
         let nodes = nodes.collect::<Result<BTreeSet<NodeId>, Refusal>>()?;
         health.down.extend(&nodes);
-        // A stop can wait, so one end's doubt about a link is enough. Release 0.1.4 reports no links.
+        // A stop can wait, so one end's doubt about a link is enough.
         for (node, obstacles) in health.obstacles.clone() {
             let peers = obstacles.iter().filter_map(Obstacle::peer);
             for (from, to) in peers.flat_map(|peer| [(node, peer), (peer, node)]) {

@@ -74,7 +74,7 @@ pub struct Overview {
     #[doc(hidden)]
     #[serde(default)]
     pub time: Option<u64>,
-    /// A time that most nodes' clocks have reached. Ages count up to it. Release 0.1.3 omits it.
+    /// A time that most nodes' clocks have reached. Ages count up to it.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earliest_time: Option<u64>,
@@ -146,7 +146,7 @@ pub struct LogView {
     pub learners: Vec<NodeId>,
     /// `None` if each node applies its own settings.
     pub retention: Option<Retention>,
-    /// The number of replicas that it should have. `None` from a node of release 0.1.1.
+    /// The number of replicas that it should have.
     #[serde(default)]
     pub wanted_replicas: Option<usize>,
     /// See [`Log::has_spare`](crate::topology::Log::has_spare).

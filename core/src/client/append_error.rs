@@ -41,7 +41,7 @@ pub enum AppendError {
     SequenceConflict,
     /// The producer is new or was evicted, and the sequence is not 0.
     UnknownProducer,
-    /// The cluster has not been upgraded from 0.1.0.
+    /// The cluster's feature level is too low for this append. No node of release 0.2.0 reports that.
     NotUpgraded,
     /// The user may not append to the log. As an [`Outcome`], this is `Fenced`.
     Denied,
@@ -192,7 +192,7 @@ impl fmt::Display for AppendError {
             Self::UnknownProducer => {
                 f.write_str("the log does not know this producer, so its sequence must be 0")
             }
-            Self::NotUpgraded => f.write_str("the cluster has not been upgraded from 0.1.0"),
+            Self::NotUpgraded => f.write_str("the cluster's feature level is too low"),
             Self::Denied => f.write_str("not authorised to append to this log"),
             Self::InTransaction => f.write_str(
                 "the producer has an open transaction, and the records are not part of it",

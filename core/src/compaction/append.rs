@@ -1,5 +1,5 @@
 //! How an entry is stored in the kept log: as two plain records, or as a compressed Kafka batch of
-//! the same two records. Clients of release 0.1.2 read both. A chunk that exceeds a block is always a batch,
+//! the same two records. A chunk that exceeds a block is always a batch,
 //! because the size limits of logs do not apply to those.
 
 use super::entry::{RECORD_COUNT, put_number};

@@ -108,8 +108,9 @@ impl Shape {
         small.map_or(self.segment_write_size, |size| self.segment_write_size.min(size as usize))
     }
 
-    /// The producers that a log of an upgraded cluster remembers. Its checkpoint must fit in a flush.
-    pub(super) fn producer_count_max(&self) -> usize {
+    /// The producers that a log remembers. Its checkpoint must fit in a flush.
+    #[must_use]
+    pub fn producer_count_max(&self) -> usize {
         LOG_PRODUCER_COUNT_MAX
             .min((self.ring.run_size - 5 * SECTOR_SIZE) / EXTENDED_PRODUCER_SIZE_MAX)
     }

@@ -67,6 +67,13 @@ impl Bench {
         Self::of(Node::new(0, 1, log_count, Disk::new(shape.ring), shape))
     }
 
+    /// Makes the node copy all blocks to segments, as on a file system that cannot share journal files.
+    pub(crate) fn copying(mut self) -> Self {
+        self.setup.shared_percent_min = None;
+        self.step(Input::CannotShare);
+        self
+    }
+
     fn of(node: Node) -> Self {
         let mut bench = Self {
             node,

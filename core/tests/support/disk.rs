@@ -111,6 +111,10 @@ impl Disk {
         contents[range].copy_from_slice(bytes);
     }
 
+    pub(super) fn has_room(&self, size: usize) -> bool {
+        self.shortage.is_none() && self.capacity.is_none_or(|it| self.used_size() + size <= it)
+    }
+
     pub(super) fn remove(&mut self, file: File) {
         self.files.remove(&file);
         self.unreadable.retain(|(of, _)| *of != file);
@@ -176,8 +180,8 @@ impl Disk {
                 Input::PersistStored
             }
             Effect::SegmentWrite { write, group, number, position, buffer } => {
-                let is_full = self.capacity.is_some_and(|it| self.used_size() + buffer.len() > it);
-                if let Some(shortage) = self.shortage.or(is_full.then_some(Shortage::Space)) {
+                if !self.has_room(buffer.len()) {
+                    let shortage = self.shortage.unwrap_or(Shortage::Space);
                     return Some(Input::SegmentRefused(write, shortage));
                 }
                 self.write(File::Segment(group, number), position, &buffer);

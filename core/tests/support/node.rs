@@ -45,7 +45,7 @@ pub(crate) fn node_tag(node: usize) -> u32 {
 pub(crate) struct Node {
     /// Takes effect at the next start.
     pub(crate) config: Config,
-    shape: Shape,
+    pub(crate) shape: Shape,
     /// The latest topology from the catalog. Without one, the node has the logs in `config`.
     pub(super) topology: Option<Arc<Topology>>,
     /// A real node's, unless a test changes it. Takes effect at the next start.
@@ -351,7 +351,11 @@ impl Node {
 
     fn perform_on_disk(&mut self, operation: Effect) {
         if let Some(share) = self.share_of(&operation) {
-            for (file, position, bytes) in self.resolve(share) {
+            let (write, spans) = (share.write, self.resolve(share));
+            if !self.disk.has_room(spans.iter().map(|it| it.2.len()).sum()) {
+                return self.step(Input::ShareDeclined(write));
+            }
+            for (file, position, bytes) in spans {
                 self.disk.write(file, position, &bytes);
             }
         }

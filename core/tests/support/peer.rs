@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ringwood_core::frame::Lane;
 use ringwood_core::frame::code::BlockOutcome;
-use ringwood_core::frame::extension::{self, Expect, Received};
+use ringwood_core::frame::extension::{self, Expect, Probe, Received};
 use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::header::ClusterTag;
 use ringwood_core::frame::message::{Body, Message};
@@ -176,12 +176,16 @@ impl Peers {
         }
         let mut assembler = assemble(bytes);
         let received = assembler.next().expect("a valid frame").expect("a whole frame");
-        let Received::Frame(frame) = received else {
-            return Vec::new();
-        };
-        let payload = || frame.payload().contiguous().into_owned();
         let has_joined = peer == NodeId(2) || self.has_third;
         let is_listening = !self.are_silent && self.offline != Some(peer);
+        let frame = match received {
+            Received::Frame(frame) => frame,
+            Received::Extension(extension::Message::Probe(probe)) if has_joined && is_listening => {
+                return vec![self.answer_probe(peer, probe)];
+            }
+            Received::Extension(_) => return Vec::new(),
+        };
+        let payload = || frame.payload().contiguous().into_owned();
         match frame.message().expect("a valid body") {
             // Tests send vote requests in the name of node 3 even if it has not joined.
             Message::VoteReply(body) if is_listening || !has_joined => {
@@ -236,6 +240,13 @@ impl Peers {
             _ => {}
         }
         Vec::new()
+    }
+
+    fn answer_probe(&self, peer: NodeId, probe: Probe) -> Reply {
+        let epoch = self.quiescence_epoch.unwrap_or(0);
+        let reply = Probe { epoch, troubled: Vec::new(), is_reply: 1, ..probe };
+        let connection = if peer == NodeId(2) { BULK } else { THIRD_BULK };
+        (connection, extension::Message::Probe(reply).frame(ClusterTag::of(CLUSTER)))
     }
 
     fn ack_heartbeat(&mut self, peer: NodeId, heartbeat: &Heartbeat) -> Reply {

@@ -37,25 +37,22 @@ use std::time::Duration;
 
 use ringwood_net::Node;
 
-#[doc(hidden)]
-pub use self::cluster::survey::broker_number;
 pub use self::cluster::survey::brokers;
 use self::cluster::survey::split_address;
-#[doc(hidden)]
-pub use self::coordinator::edit::{EditError, GroupEdit, Seek, edit_group};
 pub use self::coordinator::report::{ConsumerGroup, GroupMember, PartitionOffset, consumer_groups};
-#[doc(hidden)]
-pub use self::coordinator::transaction::decided::{Decided, Decision, decided};
-#[doc(hidden)]
-pub use self::metrics::Counters;
 use self::options::Options;
 use self::port::Port;
-#[doc(hidden)]
-pub use self::security::login::{Refusal, Tokens};
 pub use self::security::scram::set_password;
 use self::server::{Common, Threads};
 #[doc(hidden)]
-pub use self::wire::decode_for_fuzzing;
+pub use self::{
+    cluster::survey::broker_number,
+    coordinator::edit::{EditError, GroupEdit, Seek, edit_group},
+    coordinator::transaction::decided::{Decided, Decision, decided},
+    metrics::Counters,
+    security::login::{Refusal, Tokens},
+    wire::decode_for_fuzzing,
+};
 
 /// A panic in such a thread ends one connection, so a panic hook need not abort for it.
 #[doc(hidden)]

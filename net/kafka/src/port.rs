@@ -9,7 +9,7 @@ use ringwood_net::security::Security;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::ResolvesServerCert;
 
-/// The port that every listener has, and the only one of release 0.1.2.
+/// The port that every listener has.
 pub const DEFAULT: &str = "default";
 
 /// A way to be admitted. All but the first use TLS.

@@ -133,14 +133,14 @@ impl Connection {
         self.receive(take).await
     }
 
-    /// The node's gossip view. It is never `None`.
-    pub async fn members(&mut self) -> Result<Option<Members>, ConnectionError> {
+    /// The node's gossip view.
+    pub async fn members(&mut self) -> Result<Members, ConnectionError> {
         let request = extension::Message::MembersRequest(MembersRequest::default());
         self.write(request.frame(self.tag)).await?;
         loop {
             match self.assembler.next().map_err(ConnectionError::Garbled)? {
                 Some(Received::Extension(extension::Message::Members(members))) => {
-                    return Ok(Some(members));
+                    return Ok(members);
                 }
                 Some(Received::Extension(_)) => continue,
                 Some(Received::Frame(frame)) => return Err(unexpected(frame.message()?)),

@@ -71,23 +71,21 @@ use ringwood_core::id::{GroupId, Nanos, NodeId};
 use ringwood_core::topology::{CATALOG, CATALOG_NAME, kept_name, main_name};
 use tokio::sync::oneshot;
 
+#[doc(hidden)]
+pub use self::{
+    cluster_status::{LogReports, ReplicaReports},
+    connection::{Connection, ConnectionError},
+    dial::check_address,
+    read::{Bounds, Cursor, Decode, Ends, Page, Pages, ReadRequest, Scan, Subscription, Update},
+    transaction::TransactionStep,
+};
 pub use batch::{Batch, Committed, PendingBatch};
 pub use builder::ClientBuilder;
 pub use calls::CatalogError;
 pub use cluster_status::{ClusterStatus, LogStatus, NodeStatus};
-#[doc(hidden)]
-pub use cluster_status::{LogReports, ReplicaReports};
-#[doc(hidden)]
-pub use connection::{Connection, ConnectionError};
-#[doc(hidden)]
-pub use dial::check_address;
 pub use error::{ConnectError, FetchError, TransferError};
 pub use pending::Pending;
 pub(crate) use read::Cause;
-#[doc(hidden)]
-pub use read::{
-    Bounds, Cursor, Decode, Ends, Page, Pages, ReadRequest, Scan, Subscription, Update,
-};
 pub use read::{FetchSet, Fetched, Messages, Record, ResolveError, Start, Tail};
 #[doc(inline)]
 pub use ringwood_core::client::{
@@ -97,14 +95,13 @@ pub use ringwood_core::client::{Cluster as ClusterInfo, LinkFault, LogInfo, Node
 // Inlined, its page would link to the hidden `Status`.
 #[doc(no_inline)]
 pub use ringwood_core::client::NodeReport;
-#[doc(hidden)]
-pub use ringwood_core::frame::client::Status;
 #[doc(inline)]
 pub use ringwood_core::frame::code::{Durability, NotCommittedReason, ReadMode, ReplicaState};
 #[doc(hidden)]
-pub use ringwood_core::log::transactions::{OpenTransaction, Ticket};
-#[doc(hidden)]
-pub use transaction::TransactionStep;
+pub use ringwood_core::{
+    frame::client::Status,
+    log::transactions::{OpenTransaction, Ticket},
+};
 
 use queue::{Command, Shared};
 

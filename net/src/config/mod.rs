@@ -26,16 +26,16 @@ mod restore;
 mod shards;
 mod stored;
 
-pub use crate::disk::owner::IDENTITY_FILE;
 #[doc(hidden)]
-pub use catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files};
+pub use self::{
+    catalog_file::{CATALOG_FILES, EXCLUDED_FILE, damaged_catalog_files},
+    shards::shard_directory,
+    stored::read_topology,
+};
+pub use crate::disk::owner::IDENTITY_FILE;
 pub use join::{JoinError, join};
 pub use restore::restore;
 pub(crate) use restore::{replace_durably, restore_with};
-#[doc(hidden)]
-pub use shards::shard_directory;
-#[doc(hidden)]
-pub use stored::read_topology;
 pub(crate) use stored::{Addresses, Founding, raise_format};
 
 /// The addresses that the node has learned by gossip.

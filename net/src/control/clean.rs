@@ -53,7 +53,6 @@ const ROOM_WAIT_MAX: Duration = Duration::from_millis(300);
 const BACKLOG_PAUSE_COUNT: u32 = 3;
 
 /// The state of compaction in the logs that a node leads.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Compaction {
     /// The records of each log that no run has covered, the most first.

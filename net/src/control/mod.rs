@@ -74,7 +74,6 @@ use crate::shards::Shards;
 use crate::threading::AbortOnPanic;
 
 /// Its holder is the time of the last backup, in seconds since 1970. The catalog's leader renews it.
-#[doc(hidden)]
 pub const LAST_BACKUP_LEASE: &str = "kafka/last-backup";
 
 /// How long the catalog or another node may take to answer.

@@ -59,18 +59,12 @@ pub use batch::{SegmentStored, SegmentWrite, StoredTogether};
 pub use calibration::Calibration;
 pub use error::DiskError;
 pub(crate) use file_system::disk_space;
-#[doc(hidden)]
 pub use file_system::{StorageWarning, storage_warning};
-#[doc(hidden)]
 pub use overlay::link::{LINK_SUFFIX, spare_name};
-#[doc(hidden)]
 pub use overlay::packs::{PACKS_DIRECTORY, PackIndex, Packed, Packs};
-#[doc(hidden)]
 pub use overlay::shared::{SHARED_DIRECTORY, SharedReader, SharedWriter, shared_path};
 pub use segments::{log_name, segment_name};
-#[doc(hidden)]
 pub use set_aside::node::SetAsidePlace;
-#[doc(hidden)]
 pub use set_aside::{SET_ASIDE_DIRECTORY, mark_set_aside, set_aside_segments};
 
 /// How files are opened.

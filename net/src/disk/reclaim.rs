@@ -12,7 +12,6 @@ use super::{Directory, DiskError, journal_name, shared_path, spare_name};
 impl Directory {
     /// Frees what no segment needs, until the disk has `free_size` bytes free or nothing is left. `first_segments` has
     /// each of the shard's logs, and the number below which a durable checkpoint has dropped its segments.
-    #[doc(hidden)]
     pub fn reclaim(
         &self,
         first_segments: &BTreeMap<GroupId, u32>,

@@ -22,7 +22,6 @@ use super::{
 const COMPLETE: &str = ".complete";
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-#[doc(hidden)]
 impl Directory {
     /// Makes a segment's replacement file the segment. With `keeps_old`, the old one is set aside.
     pub fn install_replacement(

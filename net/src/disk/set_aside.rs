@@ -353,7 +353,6 @@ impl Directory {
     ///
     /// # Errors
     /// `Io`.
-    #[doc(hidden)]
     pub fn returned_segments(&self) -> Result<BTreeSet<Segment>, DiskError> {
         self.keep_returned(&shared_files(&self.path)?)?;
         let find = || {

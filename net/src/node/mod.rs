@@ -32,16 +32,16 @@ use crossbeam::channel::Receiver;
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::Shape;
 
-#[doc(hidden)]
-pub use self::check::Rehearsal;
 use self::entrances::Entrances;
 use self::memory::MemoryLock;
 pub use self::observe::NodeMetrics;
-#[doc(hidden)]
-pub use self::plaintext::{PLAINTEXT_OPT_IN_FILE, TLS_REQUIRED_FILE};
 pub(crate) use self::start::listen_on;
 #[doc(hidden)]
-pub use self::start::{loopback_warning, raise_descriptor_limit};
+pub use self::{
+    check::Rehearsal,
+    plaintext::{PLAINTEXT_OPT_IN_FILE, TLS_REQUIRED_FILE},
+    start::{loopback_warning, raise_descriptor_limit},
+};
 use crate::config::{Layout, VoterAddress};
 use crate::control::ControlThread;
 use crate::control::leadership::LeadershipWatch;
@@ -50,16 +50,17 @@ use crate::failure::NodeFailure;
 use crate::gossip::board::Board;
 use crate::gossip::service::Service;
 use crate::gossip::{Member, MemberWatch};
-#[doc(hidden)]
-pub use crate::notices::Notifier;
 use crate::ring::{IoBackend, RingOptions, Socket};
 use crate::security::{Security, Tls, TlsMode};
-#[doc(hidden)]
-pub use crate::shards::cores::{core_count, cores_for};
 use crate::shards::threads::Threads;
 use crate::shards::timing;
 use crate::threading::lock;
 pub use crate::{config, failure};
+#[doc(hidden)]
+pub use crate::{
+    notices::Notifier,
+    shards::cores::{core_count, cores_for},
+};
 
 /// Configures and starts a [`Node`].
 #[derive(Clone, Debug)]

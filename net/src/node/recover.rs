@@ -80,7 +80,6 @@ impl PlannedRecovery {
     }
 
     /// The nodes and logs with which the cluster starts.
-    #[doc(hidden)]
     #[must_use]
     pub fn topology(&self) -> &Topology {
         self.catalog.topology()

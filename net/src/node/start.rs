@@ -275,7 +275,6 @@ impl NodeBuilder {
 }
 
 /// Raises the soft descriptor limit to the hard limit. Each connection and segment needs one.
-#[doc(hidden)]
 pub fn raise_descriptor_limit() {
     let mut limit = rustix::process::getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -285,7 +284,6 @@ pub fn raise_descriptor_limit() {
 
 /// A warning if the name in a node's `address` has led it to listen on loopback. Debian's `/etc/hosts` gives a
 /// machine's own name as 127.0.1.1.
-#[doc(hidden)]
 #[must_use]
 pub fn loopback_warning(address: &str, listening: SocketAddr) -> Option<String> {
     let host = host_of(address).trim_end_matches('.').to_ascii_lowercase();

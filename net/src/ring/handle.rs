@@ -336,7 +336,6 @@ fn family_of(address: SocketAddr) -> AddressFamily {
 }
 
 /// The bytes in a TCP socket's send queue that the receiver has not acknowledged.
-#[doc(hidden)]
 pub fn unsent_size(socket: impl AsFd) -> Option<usize> {
     const SIOCOUTQ: rustix::ioctl::Opcode = 0x5411;
     // SAFETY: this request writes one `int`, and nothing else.
@@ -346,7 +345,6 @@ pub fn unsent_size(socket: impl AsFd) -> Option<usize> {
 }
 
 /// What the kernel has measured on a TCP connection.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpProgress {
     /// The bytes that the receiver has acknowledged.
@@ -356,7 +354,6 @@ pub struct TcpProgress {
 }
 
 /// `None` unless the socket is a TCP socket.
-#[doc(hidden)]
 pub fn tcp_progress(socket: impl AsFd) -> Option<TcpProgress> {
     let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: `tcp_info` has only integers, and the kernel writes at most `size` bytes of it.

@@ -52,7 +52,6 @@ pub use flight::OperationId;
 pub use handle::{File, Socket, TcpProgress, tcp_progress, unsent_size};
 pub(crate) use op::PIECE_SIZE;
 pub use op::{Outcome, WriteMode};
-#[doc(hidden)]
 pub use polled::PollReport;
 pub use probe::{Lever, Probe, RingError, RingSetup, Use};
 pub(crate) use regions::{allocate_slab, free_slab, populate};

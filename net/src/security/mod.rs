@@ -46,13 +46,13 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::sync::watch;
 
-#[doc(hidden)]
-pub use self::certificate::{NODE_UNIT, check_leaf, distinguished_name, holder};
-#[doc(hidden)]
-pub use self::explain::{certificate_problem, handshake_failure};
-#[doc(hidden)]
-pub use self::session::Session;
 pub use self::tls::{Tls, TlsError};
+#[doc(hidden)]
+pub use self::{
+    certificate::{NODE_UNIT, check_leaf, distinguished_name, holder},
+    explain::{certificate_problem, handshake_failure},
+    session::Session,
+};
 use crate::clock::NodeClocks;
 use crate::notices::Notices;
 use crate::threading::lock;

@@ -21,7 +21,6 @@ pub fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Whether a PEM file has a private key, usable or not. A pipe is left unread.
-#[doc(hidden)]
 #[must_use]
 pub fn has_private_key(path: &Path) -> bool {
     let has_key = |it| matches!(it, Contents::Pem(text) if text.contains("PRIVATE KEY-----"));

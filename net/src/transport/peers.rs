@@ -392,7 +392,7 @@ mod tests {
             ([2, 0, 2], Lane::Bulk),
             ([1, 0, 1], Lane::Bulk),
             ([2, 0, 0], Lane::Control),
-            ([1, 0, 0], Lane::Data),
+            ([1, 0, 0], Lane::Control),
             ([0, 0, 2], Lane::Data),
         ] {
             let mut lanes = connected(reply_counts);

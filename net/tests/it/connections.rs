@@ -17,6 +17,7 @@ use ringwood_core::id::ClusterId;
 use ringwood_core::limits::{READER_PATIENCE, STRANGER_COUNT_MAX};
 use ringwood_core::log::pins::Pins;
 use ringwood_core::shard::directory_tag;
+use ringwood_core::topology::AWAITS_LEVEL;
 use ringwood_net::config::Identity;
 use ringwood_net::{Cluster, ClusterOptions, Node, init};
 use ringwood_testing::wire::{Answer, Wire, hello};
@@ -305,7 +306,11 @@ fn a_node_refused_by_a_peer_raises_an_alarm() {
 
 /// Waits until one of the nodes leads group 1, and returns its position.
 fn leader_of(wires: &mut [Wire]) -> usize {
-    let leads = |wire: &mut Wire| wire.status().groups[0].state == 1;
+    // A new cluster has an alarm until it takes writes.
+    let leads = |wire: &mut Wire| {
+        let status = wire.status();
+        status.groups[0].state == 1 && !status.alarms.contains(&AWAITS_LEVEL.into())
+    };
     wait_for("a leader", || wires.iter_mut().position(leads))
 }
 

@@ -71,12 +71,11 @@ impl Sources {
     }
 
     async fn view(&mut self) -> Result<View, Failure> {
-        let (mut errors, mut denial, mut has_old_node) = (Vec::new(), None, false);
+        let (mut errors, mut denial) = (Vec::new(), None);
         for _ in 0..self.addresses.len() {
             let address = &self.addresses[0];
             match gossip::fetch(self.cluster, address, self.timeout, self.tls.clone()).await {
-                Ok(Some(view)) => return Ok(view),
-                Ok(None) => has_old_node = true,
+                Ok(view) => return Ok(view),
                 Err(error) if error.is_denied() => denial = denial.or(Some(error.at(address))),
                 Err(error) => errors.push(error.at(address)),
             }
@@ -84,9 +83,6 @@ impl Sources {
         }
         Err(if let Some(denial) = denial {
             refusal::with_exit(Exit::Auth, denial)
-        } else if has_old_node {
-            Failure::new(Exit::Refused, "the reachable nodes run a release without gossip")
-                .fix("upgrade them")
         } else {
             Failure::new(Exit::Unreachable, format!("no node answered: {}", errors.join(", ")))
                 .fix("start the nodes, or check --endpoints")

@@ -150,8 +150,7 @@ async fn add_gossip(survey: &mut Survey, client: &Client) {
         let (name, address, tls) = (node.name.clone(), node.address.clone(), client.tls());
         async move {
             let view = gossip::fetch(cluster, &address, GOSSIP_TIMEOUT, tls).await;
-            let view = view.map_err(|error| error.at(&address));
-            (name, view.and_then(|it| it.ok_or("not supported by its release".into())))
+            (name, view.map_err(|error| error.at(&address)))
         }
     };
     let requests: JoinSet<_> = reachable.take(ROW_COUNT_SHORT).map(ask).collect();

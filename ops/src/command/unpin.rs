@@ -11,8 +11,8 @@ use crate::command::unasked::{Unasked, print_steps};
 
 /// Allow a node that lost its disk to rejoin with a new data directory
 ///
-/// With a catalog, use 'ringwood member replace' instead, which needs no restarts. This command is
-/// for clusters that are not upgraded, and for founding nodes whose logs have no quorum.
+/// Prefer 'ringwood member replace', which needs no restarts. This command is for founding nodes
+/// whose logs have no quorum.
 ///
 /// Each node records ("pins") the identity of its peers' data directories. It rejects a peer whose
 /// directory was wiped, copied or restored, because that peer may have lost acknowledged records.

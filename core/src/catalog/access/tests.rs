@@ -137,14 +137,17 @@ fn a_removed_node_has_no_rights_until_its_name_is_registered_again() {
     let mut catalog = catalog();
     assert_eq!(rights(&catalog), [true; 3]);
     change(&mut catalog, &register(3)).unwrap();
+    let remove = Change::RemoveMembers(vec!["n3".into()]);
     let mut old_level = catalog.clone();
+    change(&mut catalog, &remove).unwrap();
+    assert_eq!(rights(&catalog), [false; 3]);
+    change(&mut catalog, &register(4)).unwrap();
+    assert_eq!(rights(&catalog), [true; 3]);
+
+    let action = old_level.plan(&remove, &<_>::default()).unwrap().1.unwrap();
     old_level.topology.level = crate::topology::Level::V1;
-    for (catalog, has_rights) in [(&mut catalog, false), (&mut old_level, true)] {
-        change(catalog, &Change::RemoveMembers(vec!["n3".into()])).unwrap();
-        assert_eq!(rights(catalog), [has_rights; 3]);
-        change(catalog, &register(4)).unwrap();
-        assert_eq!(rights(catalog), [true; 3]);
-    }
+    old_level.apply(old_level.entry(9, crate::id::UnixSeconds(1), action)).unwrap();
+    assert_eq!(rights(&old_level), [true; 3], "an entry of level 1 revokes nothing");
 }
 
 #[test]
@@ -311,7 +314,7 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("balance_leaders"), "node"),
     ];
     let watch = |name| json!({"watch_lease": {"name": name, "offset": 0, "until": {"held_by": 1}}});
-    let for_user = |user| json!({"apply": {"id": 1, "change": {"delete_logs": ["app-0"]}, "on_behalf_of": user}});
+    let for_user = |user| json!({"apply": {"id": 1, "guard": {"seen": 0, "deadline": 0}, "change": {"delete_logs": ["app-0"]}, "on_behalf_of": user}});
     let mut table = vec![
         (json!("overview"), KNOWN),
         (json!("sizes"), KNOWN),
@@ -333,13 +336,13 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (for_user("owner"), "node"),
         (for_user("reader"), ""),
     ];
-    table.extend(
-        leases.iter().map(|(it, roles)| (json!({"lease": {"id": 1, "command": it}}), *roles)),
-    );
+    table.extend(leases.iter().map(|(it, roles)| {
+        (json!({"lease": {"id": 1, "guard": {"seen": 0, "deadline": 0}, "command": it}}), *roles)
+    }));
     table.extend(changes.iter().map(|(it, roles)| (json!({"plan": it}), *roles)));
-    table.extend(
-        changes.iter().map(|(it, roles)| (json!({"apply": {"id": 1, "change": it}}), *roles)),
-    );
+    table.extend(changes.iter().map(|(it, roles)| {
+        (json!({"apply": {"id": 1, "guard": {"seen": 0, "deadline": 0}, "change": it}}), *roles)
+    }));
     table.extend(locals.iter().map(|(it, roles)| (json!({"local": it}), *roles)));
     let catalog = catalog();
     for (value, expected) in &table {

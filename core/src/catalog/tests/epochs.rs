@@ -84,15 +84,14 @@ fn change(catalog: &mut Catalog, epoch: u64, change: Change, health: &Health) {
 fn a_log_with_a_reused_name_starts_above_the_old_epochs_whatever_the_clock_and_the_elections() {
     let (mut catalog, mut health) = (Cluster::new(3, 1).state().clone(), Health::default());
     let epochs = [
-        ("t-", 100, 1, Level::V4),
-        ("t-", 100, 51, Level::V4),
-        ("t-", 5, 51, Level::V5),
-        ("t-", 900, 1, Level::V5),
-        ("t-", 0, 1, Level::V5),
-        ("u-", 0, 1, Level::V5),
+        ("t-", 100, 1),
+        ("t-", 100, 51),
+        ("t-", 5, 51),
+        ("t-", 900, 1),
+        ("t-", 0, 1),
+        ("u-", 0, 1),
     ]
-    .map(|(topic, now, term, level)| {
-        catalog.topology.level = level;
+    .map(|(topic, now, term)| {
         health.terms.insert(catalog.topology.next_group, term);
         let create = Change::CreateLogs(names(topic, [0]), LogOptions::default());
         change(&mut catalog, now, create, &health);
@@ -126,19 +125,23 @@ fn an_accepted_loss_starts_one_epoch_where_the_winning_replica_ends() {
 }
 
 #[test]
-fn an_upgrade_commits_an_identity_and_nothing_new_is_stored_before_it() {
+fn the_raise_commits_an_identity_and_earlier_entries_store_nothing_new() {
     let (mut catalog, health) = (Cluster::new(3, 1).state().clone(), Health::default());
     assert_ne!(catalog.topology.identity, 0);
     (catalog.topology.level, catalog.topology.identity) = (Level::V3, 0);
     let (user, grants) = ("bob".into(), vec![access::Grant::cluster(access::Right::Read)]);
-    change(&mut catalog, 1, Change::Grant { user, grants }, &health);
-    change(&mut catalog, 1, Change::DeleteLogs(names("log", [0])), &health);
+    for change in [Change::Grant { user, grants }, Change::DeleteLogs(names("log", [0]))] {
+        let mut planner = catalog.clone();
+        planner.topology.level = Level::LATEST;
+        apply(&mut catalog, 1, planner.plan(&change, &health).unwrap().1.unwrap());
+    }
     let stored = |it: &Catalog| {
         (it.topology.identity, it.topology.restriction_revision, it.deleted_epochs.len())
     };
     assert_eq!(stored(&catalog), (0, 0, 0));
     let id = catalog.topology.revision;
-    change(&mut catalog, 1, Change::Upgrade, &health);
+    let raise = catalog.raise().unwrap();
+    apply(&mut catalog, 1, raise);
     change(&mut catalog, 1, Change::DeleteUser("bob".into()), &health);
     assert_eq!(stored(&catalog), (id, catalog.topology.revision, 0));
 }

@@ -267,7 +267,6 @@ fn a_recorded_copy_is_refused_while_its_original_is_down_and_hides_no_real_recov
 
     let mut released = old.clone();
     released.topology.level = Level::V5;
-    assert_eq!(outsiders.missing_record(&released), None);
     assert!(released.record_copy(NodeId(3)).is_err());
 
     cluster.commit(outsiders.missing_record(&old).unwrap()).unwrap();

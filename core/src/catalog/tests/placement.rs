@@ -5,16 +5,6 @@ use super::*;
 pub(super) const MIB: u64 = 1 << 20;
 
 impl Cluster {
-    fn at(mut self, level: Level) -> Self {
-        let mut state = self.state().clone();
-        state.topology.level = level;
-        for log in state.topology.logs.values_mut().filter(|_| level < Level::V2) {
-            Arc::make_mut(log).wanted = None;
-        }
-        self.follower = Follower::new(state);
-        self
-    }
-
     fn add(&mut self, id: u64) -> Plan {
         self.change(register(id, id, id, "")).unwrap();
         self.finish(Change::AddMembers(names("n", [id])))
@@ -56,18 +46,16 @@ pub(super) fn replicas(count: usize) -> LogOptions {
 
 #[test]
 fn a_second_node_takes_nothing_and_a_third_completes_every_log() {
-    for level in [Level::V1, Level::V2] {
-        let mut cluster = Cluster::new(1, 4).at(level);
-        assert_eq!(cluster.add(2).logs_moved, 0);
-        assert_eq!(cluster.finish(Change::BalanceReplicas).logs_moved, 0);
-        assert_eq!(cluster.add(3).failures_tolerated.after, 1);
-        assert_eq!(cluster.counts(), [3; 5]);
-    }
+    let mut cluster = Cluster::new(1, 4);
+    assert_eq!(cluster.add(2).logs_moved, 0);
+    assert_eq!(cluster.finish(Change::BalanceReplicas).logs_moved, 0);
+    assert_eq!(cluster.add(3).failures_tolerated.after, 1);
+    assert_eq!(cluster.counts(), [3; 5]);
 }
 
 #[test]
 fn a_given_count_is_kept_and_a_sole_copy_stays() {
-    let mut cluster = Cluster::new(1, 0).at(Level::V2);
+    let mut cluster = Cluster::new(1, 0);
     (0..4).for_each(|number| cluster.create(number, replicas(1)));
     (2..=5).for_each(|id| drop(cluster.add(id)));
     assert_eq!(cluster.loads(), [4, 0, 0, 0, 0]);
@@ -76,25 +64,8 @@ fn a_given_count_is_kept_and_a_sole_copy_stays() {
 }
 
 #[test]
-fn below_level_2_nothing_is_stored_and_counts_chosen_in_a_large_cluster_stay() {
-    let mut cluster = Cluster::new(3, 0).at(Level::V1);
-    let first = cluster.records.len();
-    cluster.create(0, replicas(1));
-    cluster.create(1, replicas(3));
-    cluster.finish(Change::AlterLogs(names("log", [1]), replicas(2)));
-    cluster.add(4);
-    assert_eq!(cluster.counts(), [3, 1, 2]);
-    for bytes in cluster.records[first..].iter().chain([&cluster.state().encode()]) {
-        assert!(!String::from_utf8_lossy(bytes).contains("wanted"));
-    }
-    let mut cluster = cluster.at(Level::V2);
-    cluster.add(5);
-    assert_eq!(cluster.counts(), [5, 1, 2]);
-}
-
-#[test]
 fn growth_skips_even_counts_and_waits_for_nodes_that_are_down() {
-    let mut cluster = Cluster::new(5, 0).at(Level::V2);
+    let mut cluster = Cluster::new(5, 0);
     cluster.create(0, replicas(5));
     let mut state = cluster.state().clone();
     state.recover(UnixSeconds(2), NodeId(1), &[]).unwrap();
@@ -180,11 +151,15 @@ fn new_logs_and_rebuilt_replicas_avoid_full_nodes() {
 }
 
 #[test]
-fn from_level_2_the_catalog_moves_after_the_logs() {
-    for (level, holders) in [(Level::V1, 4), (Level::V2, 3)] {
-        let mut cluster = Cluster::new(3, 2).at(level);
+fn the_catalog_moves_after_the_logs_except_in_an_operation_of_level_1() {
+    for (level, holders) in [(Level::V1, 4), (Level::LATEST, 3)] {
+        let mut cluster = Cluster::new(3, 2);
         cluster.change(register(4, 4, 4, "")).unwrap();
-        cluster.change(replace(1, 4)).unwrap();
+        let (_, action) = cluster.state().plan(&replace(1, 4), &cluster.health).unwrap();
+        let mut state = cluster.state().clone();
+        state.topology.level = level;
+        cluster.follower = Follower::new(state);
+        cluster.commit(action.unwrap()).unwrap();
         cluster.report();
         assert_eq!(cluster.counts(), [holders, 4, 4]);
         cluster.settle();
@@ -194,7 +169,7 @@ fn from_level_2_the_catalog_moves_after_the_logs() {
 
 #[test]
 fn an_operation_waits_only_for_what_it_needs() {
-    let mut cluster = Cluster::new(3, 1).at(Level::V2);
+    let mut cluster = Cluster::new(3, 1);
     cluster.change(register(4, 4, 4, "")).unwrap();
     cluster.health.down = [NodeId(1)].into();
     cluster.change(replace(1, 4)).unwrap();
@@ -216,9 +191,6 @@ fn an_operation_waits_only_for_what_it_needs() {
 fn a_kept_log_has_the_replicas_and_the_lifetime_of_its_main_log() {
     let compacted = LogOptions::default().compact(true);
     let create = Change::CreateLogs(names("log", 1..=6), compacted);
-    let refused = Cluster::new(3, 0).at(Level::V1).change(create.clone());
-    assert_eq!(refused, Err(Check::NotUpgraded));
-
     let mut cluster = Cluster::new(3, 0);
     let pair_count = |cluster: &Cluster| {
         let (state, mut count) = (cluster.state(), 0);

@@ -18,18 +18,25 @@ fn text() -> SettingChanges {
 struct Logs(Catalog);
 
 impl Logs {
-    fn at(level: Level) -> Self {
+    fn new() -> Self {
         let mut logs = Self(founding(3));
-        logs.apply(logs.0.found_at(level, logs.0.topology()));
+        logs.apply(logs.0.found(logs.0.topology()));
         logs
     }
 
     /// With the topic `t`, which keeps its records for a day.
-    fn with_topic(level: Level, partition_count: u64) -> Self {
-        let mut logs = Self::at(level);
+    fn with_topic(partition_count: u64) -> Self {
+        let mut logs = Self::new();
         let create = Change::CreateLogs(names("t-", 0..partition_count), keep(DAY).for_topic());
         logs.change(&create.with_settings(text()));
         logs
+    }
+
+    /// The same logs in a catalog of level 5, which has no records of topics.
+    fn at_level_5(mut self) -> Self {
+        self.0.topology.level = Level::V5;
+        self.0.topics.clear();
+        self
     }
 
     fn apply(&mut self, action: Action) {
@@ -84,22 +91,20 @@ impl Logs {
 
 #[test]
 fn logs_with_numbered_names_never_take_each_others_settings() {
-    for level in [Level::V5, Level::V6] {
-        for (limited, recreated) in [(0, 1), (1, 0)] {
-            let mut logs = Logs::at(level);
-            logs.create(0..2);
-            logs.alter([limited], keep(HOUR));
-            logs.recreate(recreated);
-            logs.create([2]);
-            assert_eq!(logs.age_limits([recreated, 2]), [None; 2]);
-        }
+    for (limited, recreated) in [(0, 1), (1, 0)] {
+        let mut logs = Logs::new();
+        logs.create(0..2);
+        logs.alter([limited], keep(HOUR));
+        logs.recreate(recreated);
+        logs.create([2]);
+        assert_eq!(logs.age_limits([recreated, 2]), [None; 2]);
     }
 }
 
 #[test]
 fn a_recreated_partition_gets_what_its_topic_was_given_and_not_what_a_neighbour_was() {
     for (altered, recreated) in [(1, 0), (0, 1), (1, 2)] {
-        let mut logs = Logs::with_topic(Level::V6, 3);
+        let mut logs = Logs::with_topic(3);
         logs.set_apart(altered, keep(HOUR));
         let plan = logs.recreate(recreated);
         assert_eq!(logs.age_limits([recreated]), [Some(DAY)]);
@@ -110,7 +115,7 @@ fn a_recreated_partition_gets_what_its_topic_was_given_and_not_what_a_neighbour_
 
 #[test]
 fn a_record_lasts_as_long_as_one_of_its_partitions() {
-    let mut logs = Logs::with_topic(Level::V6, 3);
+    let mut logs = Logs::with_topic(3);
     logs.create([2024]);
     logs.delete(0..2);
     logs.create([1, 0]);
@@ -126,7 +131,7 @@ fn a_record_lasts_as_long_as_one_of_its_partitions() {
 
 #[test]
 fn a_new_topic_takes_nothing_from_an_earlier_one_of_its_name() {
-    let mut logs = Logs::with_topic(Level::V6, 4);
+    let mut logs = Logs::with_topic(4);
     logs.delete(0..3);
     logs.change(&Change::CreateLogs(names("t-", 0..2), LogOptions::default().for_topic()));
     logs.recreate(1);
@@ -136,7 +141,7 @@ fn a_new_topic_takes_nothing_from_an_earlier_one_of_its_name() {
 
 #[test]
 fn a_change_to_a_topic_sets_only_what_it_names_and_is_recorded() {
-    let mut logs = Logs::with_topic(Level::V6, 3);
+    let mut logs = Logs::with_topic(3);
     logs.set_apart(0, keep(HOUR));
     logs.alter(0..3, LogOptions::default().retain_size(Some(1 << 30)).for_topic());
     assert_eq!(logs.age_limits([0, 1, 2]), [Some(HOUR), Some(DAY), Some(DAY)]);
@@ -149,7 +154,7 @@ fn a_change_to_a_topic_sets_only_what_it_names_and_is_recorded() {
 
 #[test]
 fn a_partition_takes_no_retention_or_compaction_of_its_own() {
-    let mut logs = Logs::with_topic(Level::V6, 2);
+    let mut logs = Logs::with_topic(2);
     let unset = LogOptions::default();
     for options in [keep(HOUR), unset.retain_size(None), unset.compact(true)] {
         logs.assert_refuses(&Change::AlterLogs(names("t-", [1]), options), "of topic t");
@@ -181,7 +186,7 @@ fn in_sync(count: usize) -> SettingChanges {
 
 #[test]
 fn no_change_makes_a_topic_promise_more_copies_than_a_majority() {
-    let mut logs = Logs::at(Level::V6);
+    let mut logs = Logs::new();
     let (topic, cause) = (LogOptions::default().for_topic(), "is not honoured");
     let create = |options| Change::CreateLogs(names("t-", 0..2), options);
     let alter = |options| Change::AlterLogs(names("t-", 0..2), options);
@@ -202,7 +207,7 @@ fn no_change_makes_a_topic_promise_more_copies_than_a_majority() {
 
 #[test]
 fn a_stored_promise_of_more_copies_blocks_no_restore_repair_or_other_change() {
-    let mut logs = Logs::at(Level::V6);
+    let mut logs = Logs::new();
     let topic = LogOptions::default().for_topic();
     let restore = Change::CreateLogs(names("t-", 0..2), topic.restoring(Some(1)));
     logs.change(&restore.with_settings(in_sync(3)));
@@ -216,7 +221,7 @@ fn a_stored_promise_of_more_copies_blocks_no_restore_repair_or_other_change() {
 
 #[test]
 fn lifted_limits_are_reported_and_not_inherited() {
-    let mut logs = Logs::with_topic(Level::V6, 2);
+    let mut logs = Logs::with_topic(2);
     logs.create([7, 8]);
     logs.alter([7], LogOptions::default().compact(true));
     let lifted = logs.0.lift_limits();
@@ -230,7 +235,7 @@ fn lifted_limits_are_reported_and_not_inherited() {
 
 #[test]
 fn logs_that_differ_become_a_topic_only_if_a_change_makes_them_alike() {
-    let mut logs = Logs::at(Level::V6);
+    let mut logs = Logs::new();
     logs.create(0..2);
     logs.alter([0], keep(HOUR));
     let by_client = Change::AlterLogs(names("t-", 0..2), LogOptions::default().for_topic());
@@ -246,7 +251,7 @@ fn logs_that_differ_become_a_topic_only_if_a_change_makes_them_alike() {
 
 #[test]
 fn a_recreated_partition_has_the_replicas_of_its_topic() {
-    let mut logs = Logs::at(Level::V6);
+    let mut logs = Logs::new();
     let options = LogOptions::default().replicas(1).for_topic();
     logs.change(&Change::CreateLogs(names("t-", 0..2), options));
     logs.recreate(0);
@@ -254,18 +259,11 @@ fn a_recreated_partition_has_the_replicas_of_its_topic() {
 }
 
 #[test]
-fn nothing_is_recorded_before_the_upgrade_which_records_the_topics_with_settings() {
-    let mut logs = Logs::with_topic(Level::V5, 3);
+fn the_raise_records_the_topics_with_settings() {
+    let mut logs = Logs::with_topic(3);
     logs.alter(0..3, keep(HOUR).for_topic());
-    logs.recreate(1);
-    assert_eq!(logs.age_limits([1]), [Some(HOUR)]);
-    assert!(logs.0.topics.is_empty());
-
-    let mut without_first = Logs(logs.0.clone());
-    let plan = without_first.recreate(0);
-    assert!(plan.warnings[0].contains("gets none of the settings of t-1"), "{plan:?}");
-
-    logs.change(&Change::Upgrade);
+    let mut logs = logs.at_level_5();
+    logs.apply(logs.0.raise().unwrap());
     logs.recreate(0);
     assert_eq!(logs.age_limits([0]), [Some(HOUR)]);
 }
@@ -273,8 +271,7 @@ fn nothing_is_recorded_before_the_upgrade_which_records_the_topics_with_settings
 #[test]
 fn a_restored_cluster_has_the_topics_whose_logs_the_backup_holds() {
     let nodes = [Voter { id: NodeId(1), name: "n1".into(), address: "h:1".into() }];
-    for level in [Level::V5, Level::V6] {
-        let backup = Logs::with_topic(level, 2).0;
+    for Logs(backup) in [Logs::with_topic(2).at_level_5(), Logs::with_topic(2)] {
         let (spread, ends) = (Spread::default(), BTreeMap::new());
         let mut restored =
             backup.restored(&nodes, 1, &spread, &ends, UnixSeconds(1), String::new());

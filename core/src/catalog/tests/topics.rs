@@ -64,36 +64,36 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Refusal>, check: Check, 
 }
 
 #[test]
-fn long_names_settings_and_granularity_need_level_2() {
-    let (mut old, new) = (at_level(Level::V1), at_level(Level::V2));
-    let options = LogOptions::default();
-    for change in [
-        create(vec!["x".repeat(65)]),
-        create(names("t", 0..1)).with_settings(settings(&[("a", Some("1"))])),
-        Change::CreateLogs(names("t", 0..1), options.segment_size(Some(1))),
-        Change::CreateLogs(names("t", 0..1), options.segment_time(Some(Duration::ZERO))),
-    ] {
-        assert_refused(plan(&old, &change), Check::NotUpgraded, "cluster upgrade");
-        plan(&new, &change).unwrap();
-    }
+fn a_long_name_has_a_limit_and_stays_refused_in_an_entry_of_level_1() {
+    let (mut old, new) = (at_level(Level::V1), at_level(Level::LATEST));
     let long = plan(&new, &create(longest_names(0..1))).unwrap();
     assert_refused(apply(&mut old, long), Check::NotUpgraded, "64 bytes");
     let too_long = create(vec!["x".repeat(LOG_NAME_SIZE_MAX + 1)]);
     assert_refused(plan(&new, &too_long), Check::Invalid, "1 to 264");
+}
 
-    // Removing what cannot be there is allowed, and writes nothing new.
-    change(&mut old, &create(names("t", 0..1))).unwrap();
-    let plain = Change::AlterLogs(names("t", 0..1), options);
-    let clear = Change::AlterLogs(names("t", 0..1), options.segment_size(None));
-    let clear = clear.with_settings(settings(&[("a", None)]));
-    assert_eq!(plan(&old, &clear), plan(&old, &plain));
-    let set = plain.with_settings(settings(&[("a", Some("1"))]));
-    assert_refused(plan(&old, &set), Check::NotUpgraded, "cluster upgrade");
+#[test]
+fn a_lower_level_plans_no_change_until_one_entry_raises_it() {
+    assert_eq!(founding(3).raise(), None, "the first entry has the level");
+    for level in (1..Level::OLDEST.0).map(Level) {
+        let (mut catalog, create) = (at_level(level), create(names("t", 0..1)));
+        assert_refused(plan(&catalog, &create), Check::NotUpgraded, "takes no writes");
+        let raise = catalog.raise().unwrap();
+        apply(&mut catalog, raise.clone()).unwrap();
+        assert_eq!((catalog.topology.level, catalog.raise()), (Level::OLDEST, None));
+        assert_ne!(catalog.topology.identity, 0);
+        change(&mut catalog, &create).unwrap();
+
+        // Every node proposes the entry.
+        let before = catalog.clone();
+        apply(&mut catalog, raise).unwrap_err();
+        assert_eq!(catalog, before);
+    }
 }
 
 #[test]
 fn a_planned_creation_fits_in_its_record_and_all_names_in_a_welcome() {
-    let mut catalog = at_level(Level::V2);
+    let mut catalog = at_level(Level::LATEST);
     let refused = plan(&catalog, &create(longest_names(0..3_700)));
     assert_refused(refused, Check::Limit, "only about 3");
     let is_accepted = |count: &usize| plan(&catalog, &create(longest_names(0..*count))).is_ok();
@@ -118,7 +118,7 @@ fn a_grant_may_name_a_whole_long_log() {
         user: "alice".into(),
         grants: vec![Grant::new(Right::Read, Resource::Log, prefix)],
     };
-    let catalog = at_level(Level::V2);
+    let catalog = at_level(Level::LATEST);
     plan(&catalog, &grant("x".repeat(LOG_NAME_SIZE_MAX))).unwrap();
     let refused = plan(&catalog, &grant("x".repeat(LOG_NAME_SIZE_MAX + 1)));
     assert_refused(refused, Check::Invalid, "not a valid prefix");
@@ -126,7 +126,7 @@ fn a_grant_may_name_a_whole_long_log() {
 
 #[test]
 fn settings_go_to_the_first_log_named_and_granularity_to_all() {
-    let mut catalog = at_level(Level::V2);
+    let mut catalog = at_level(Level::LATEST);
     let options = LogOptions::default().segment_size(Some(5));
     let first = settings(&[("a", Some("1")), ("b", Some("2")), ("c", None)]);
     let created = Change::CreateLogs(names("t", 0..2), options).with_settings(first);
@@ -145,7 +145,7 @@ fn settings_go_to_the_first_log_named_and_granularity_to_all() {
 
 #[test]
 fn settings_are_bounded_per_log_and_per_cluster() {
-    let mut catalog = at_level(Level::V2);
+    let mut catalog = at_level(Level::LATEST);
     let topic = |number: u64, size: usize| {
         let value = "v".repeat(size);
         create(names("t", [number])).with_settings(settings(&[("a", Some(&value))]))
@@ -178,7 +178,8 @@ fn a_full_lease_table_has_room_for_the_listener_from_level_2_on() {
         apply(catalog, Action::Lease(acquire(name))) == Ok(full)
     };
     assert!(is_full(&mut catalog, "kafka/a"), "as in release 0.1.1");
-    change(&mut catalog, &Change::Upgrade).unwrap();
+    let raise = catalog.raise().unwrap();
+    apply(&mut catalog, raise).unwrap();
     assert!(!is_full(&mut catalog, "kafka/a") && is_full(&mut catalog, "kafka"));
     let listed = |prefix| Vec::from_iter(catalog.leases.with_prefix(prefix).map(|it| it.name));
     assert_eq!(listed("kafka/"), ["kafka/a"]);
@@ -187,7 +188,7 @@ fn a_full_lease_table_has_room_for_the_listener_from_level_2_on() {
 
 #[test]
 fn the_listeners_lease_requests_do_not_expire_with_the_request_window() {
-    let catalog = at_level(Level::V2);
+    let catalog = at_level(Level::LATEST);
     let expired = |command: Command| prepare(&catalog, 0, Intent::Lease(&command)).err();
     let renew = |names: [&str; 2]| Command::RenewAll(names.map(|it| (it.into(), 1)).into());
     assert_eq!(expired(acquire("kafka/a")), None);
@@ -199,7 +200,7 @@ fn the_listeners_lease_requests_do_not_expire_with_the_request_window() {
 
 #[test]
 fn the_last_log_is_reserved_while_a_listener_runs() {
-    let mut catalog = at_level(Level::V2);
+    let mut catalog = at_level(Level::LATEST);
     change(&mut catalog, &create(names("a", 1..GROUP_COUNT_MAX as u64))).unwrap();
     let last = create(names("b", 0..1));
     plan(&catalog, &last).unwrap();
@@ -263,7 +264,7 @@ fn golden_entries_of_level_6_give_the_documented_fields() {
 
 #[test]
 fn the_log_of_groups_takes_no_retention_limit() {
-    let (mut catalog, names) = (at_level(Level::V2), vec![KAFKA_GROUPS_LOG.to_owned()]);
+    let (mut catalog, names) = (at_level(Level::LATEST), vec![KAFKA_GROUPS_LOG.to_owned()]);
     change(&mut catalog, &create(names.clone())).unwrap();
     let alter = Change::AlterLogs(names, LogOptions::default().retain_size(Some(1 << 30)));
     assert_refused(plan(&catalog, &alter), Check::Invalid, "would lose offsets");

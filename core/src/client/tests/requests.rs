@@ -4,6 +4,7 @@ use super::*;
 use crate::frame::Kind;
 use crate::frame::client::{TransferReply, TrimReply};
 use crate::frame::code::{RefusedReason, TransferOutcome, TrimOutcome};
+use crate::frame::extension::append::MODE_ATTRIBUTES;
 use crate::frame::greeting::Refused;
 
 #[test]
@@ -51,7 +52,7 @@ fn a_long_poll_is_split_and_continues_at_the_next_leader() {
     let (mut harness, a) = Harness::led();
     harness.fetch(ms(3_000), ReadMode::Linearizable);
     let (_, fetch) = harness.take_fetch();
-    assert_eq!((fetch.wait_us, fetch.mode), (1_000_000, 1));
+    assert_eq!((fetch.wait_us, fetch.mode), (1_000_000, MODE_ATTRIBUTES | 1));
     harness.pass(ms(1_000));
     harness.reply(a, &fetch_reply(fetch.request, FetchOutcome::Ok, 1, 1));
     let (_, fetch) = harness.take_fetch();
@@ -413,7 +414,7 @@ fn corrupt_blocks_are_fetched_from_another_replica() {
         let (b, _) = harness.accept();
         // B does not have the blocks yet; C does.
         let (to, fetch) = harness.take_fetch();
-        assert_eq!((to, fetch.mode), (b, ReadMode::AnyReplica.code()));
+        assert_eq!((to, fetch.mode), (b, MODE_ATTRIBUTES | ReadMode::AnyReplica.code()));
         harness.reply(b, &fetch_reply(fetch.request, FetchOutcome::BeyondEnd, 1, 1));
         let (c, _) = harness.accept();
         let (to, fetch) = harness.take_fetch();

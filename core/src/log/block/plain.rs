@@ -11,7 +11,7 @@ use super::{
 use crate::frame::sum::crc32c;
 
 impl Block<'_> {
-    /// Appends a copy without attributes, which clients of 0.1.0 can read. Its checksum differs.
+    /// Appends a copy without attributes, for a client that has not asked for them. Its checksum differs.
     pub(crate) fn write_plain(&self, out: &mut BytesMut) {
         if self.time_mark() == 0 {
             return out.extend_from_slice(self.bytes);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  0       4     8      16    24         32
-//!  | magic | sum | life | lsn | sequence |
+//!  | magic | sum | generation | lsn | sequence |
 //!  32     36           40          44             48                56         60
 //!  | size | items size | items sum | previous sum | durable through | node tag | ...
 //!  60           62           63      64

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  0       4     8      16    24      28     32             96
-//!  | magic | sum | life | lsn | count | size | flush header | count x 48: offset u32, zero, item
+//!  | magic | sum | generation | lsn | count | size | flush header | count x 48: offset u32, zero, item
 //! ```
 //!
 //! The checksum covers the copy, padded to a sector, with `sum` zeroed. The flush's own checksums

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  0       4     8         9      12         16     24                32
-//!  | magic | sum | version | zero | node tag | life | durable through | summary | zeros to the sector's end
+//!  | magic | sum | version | zero | node tag | generation | durable through | summary | zeros to the sector's end
 //! ```
 //!
 //! The marker is a lower bound, so a corrupt or missing one only gives recovery less evidence.

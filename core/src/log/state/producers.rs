@@ -71,7 +71,7 @@ impl Producers {
     }
 
     /// Switches to the extended format, with this capacity.
-    pub(crate) fn extend(&mut self, count_max: usize) {
+    pub fn extend(&mut self, count_max: usize) {
         if !self.base.is_extended() || self.count_max() != count_max {
             self.base.extend(count_max);
             self.apply_overlay();

@@ -1,4 +1,4 @@
-//! Bounds the producers that the logs of an upgraded shard remember.
+//! Bounds the producers that the logs of a shard remember.
 
 use super::Requests;
 use crate::id::Nanos;

@@ -11,6 +11,7 @@ use crate::frame::client::{
     Append, ArchivedAppendReply, ArchivedFetchReply, ArchivedTransferReply, Fetch, Transfer,
 };
 use crate::frame::code::{FetchOutcome, NotCommittedReason, Outcome, ReadMode, TransferOutcome};
+use crate::frame::extension::append::Reason;
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos, NodeId};
 use crate::log::block::{Block, write_record};
@@ -299,7 +300,7 @@ impl Caller {
                 self.refuse(at, Answer::Unknown, hint, connection, context);
             }
             // No node would accept a retry.
-            Outcome::NotCommitted if reply.reason == NotCommittedReason::Fenced.code() => {
+            Outcome::NotCommitted if reply.reason == Reason::StaleToken.code() => {
                 self.end(at, Answer::Fenced);
             }
             Outcome::NotCommitted => {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::model::{Connection, Context};
 use crate::frame::client::{Append, ArchivedAppendReply};
 use crate::frame::code::{NotCommittedReason, Outcome};
+use crate::frame::extension::append::Reason;
 use crate::frame::sum::crc32c;
 use crate::id::{GroupId, Nanos};
 use crate::log::block::write_record;
@@ -348,7 +349,11 @@ impl Producer {
         connection: &mut Connection,
         context: &mut Context<'_>,
     ) {
-        let reason = NotCommittedReason::from_code(reply.reason).expect("a known reason");
+        // A higher token ends an epoch as a higher epoch does.
+        let reason = match Reason::from_code(reply.reason) {
+            Some(Reason::StaleToken) => NotCommittedReason::Fenced,
+            _ => NotCommittedReason::from_code(reply.reason).expect("a known reason"),
+        };
         context.marks.refused += 1;
         let sequence = self.pending[at].sequence;
         connection.note(context, || format!("append {sequence} is refused: {reason}"));

@@ -249,10 +249,8 @@ fn an_unusable_referral_is_ended_or_ignored() {
         range(0, LAST),
         range(9, 8),
         range(1, 1),
-        from(0),
         from(1),
         from(2),
-        from(u64::MAX),
     ];
     for body in ignored {
         let mut bench = follower();

@@ -84,7 +84,14 @@ fn a_peer_that_was_down_learns_of_a_revocation_in_the_handshake() {
 #[test]
 fn a_node_of_another_cluster_gets_no_record_and_announces_nothing() {
     for reconnects in [false, true] {
-        let (mut cluster, log, leader, other) = start(1);
+        let (mut cluster, log, ..) = start(1);
+        // A shard keeps the first identity that it learns.
+        cluster.publish(|topology| topology.identity = 0);
+        cluster.run(10);
+        (0..3).for_each(|node| cluster.restart(node));
+        cluster.run(3_000);
+        let leader = cluster.leader(log);
+        let other = (leader + 1) % 3;
         let size = |it: &Cluster| it.replica(other, log).unwrap().size;
         let before = size(&cluster);
         if reconnects {

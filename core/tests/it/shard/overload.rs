@@ -5,8 +5,8 @@ use ringwood_core::frame::code::Outcome;
 use ringwood_core::id::GroupId;
 use ringwood_core::id::Nanos;
 use ringwood_core::log::ring::Ring;
-use ringwood_core::shard::Shape;
 use ringwood_core::shard::observe::Cause;
+use ringwood_core::shard::{Input, Shape};
 
 use crate::support::remote::Remote;
 use crate::support::wire::record;
@@ -67,6 +67,9 @@ impl Load {
         });
         for (node, speed) in cluster.nodes.iter_mut().zip(speeds) {
             node.speed = Some(DiskSpeed::new(speed));
+            // Shared journal files need no segment writes.
+            node.setup.shared_percent_min = None;
+            node.step(Input::CannotShare);
         }
         cluster.run(2_000);
         Self { cluster, producers }

@@ -3,7 +3,6 @@
 
 use ringwood_core::frame::client::{Append, AppendReply};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
-use ringwood_core::limits::PRODUCER_COUNT_MAX;
 
 use crate::support::Bench;
 use crate::support::wire::record;
@@ -12,16 +11,16 @@ use crate::support::wire::record;
 fn a_retry_of_an_evicted_producer_is_refused() {
     let mut bench = Bench::new();
     let once = record(50, 1);
-    let first = bench.send_append(1, (1_000, 0), 0, &once);
+    let first = bench.send_append(1, (u64::MAX, 0), 0, &once);
     assert_eq!(bench.reply(first).outcome, Outcome::Committed.code());
-    for producer in 0..PRODUCER_COUNT_MAX as u64 {
+    for producer in 0..bench.shape.producer_count_max() as u64 {
         bench.send_append(1, (producer, 0), 0, &record(50, 2));
         bench.turns(4);
     }
     let end = bench.end_offset(1);
-    assert_eq!(end, 1 + PRODUCER_COUNT_MAX as u64);
+    assert_eq!(end, 1 + bench.shape.producer_count_max() as u64);
     for _ in 0..2 {
-        let retry = bench.send_append(1, (1_000, 0), 0, &once);
+        let retry = bench.send_append(1, (u64::MAX, 0), 0, &once);
         let reply = bench.reply(retry);
         assert_eq!(reply.outcome, Outcome::NotCommitted.code());
         assert_eq!(reply.reason, NotCommittedReason::Forgotten.code());
@@ -51,13 +50,13 @@ fn first_append(bench: &mut Bench, producer: u64, offset_min: u64) -> AppendRepl
 #[test]
 fn a_refused_producer_is_readmitted_with_the_offset_from_the_refusal() {
     let mut bench = Bench::new();
-    let capacity = PRODUCER_COUNT_MAX as u64;
+    let capacity = bench.shape.producer_count_max() as u64;
     // One producer more than the table holds, which evicts the first.
     for producer in 0..=capacity {
         let reply = first_append(&mut bench, producer, 0);
         assert_eq!(reply.outcome, Outcome::Committed.code());
     }
-    let refusal = first_append(&mut bench, 10_000, 0);
+    let refusal = first_append(&mut bench, u64::MAX, 0);
     assert_eq!(refusal.reason, NotCommittedReason::Forgotten.code());
     // Replace the whole table twice.
     for producer in capacity + 1..3 * capacity {
@@ -67,10 +66,10 @@ fn a_refused_producer_is_readmitted_with_the_offset_from_the_refusal() {
         assert_eq!(reply.outcome, Outcome::Committed.code());
     }
     let end = bench.end_offset(1);
-    let reply = first_append(&mut bench, 10_000, refusal.offset);
+    let reply = first_append(&mut bench, u64::MAX, refusal.offset);
     assert_eq!((reply.outcome, reply.offset), (Outcome::Committed.code(), end));
     // Repeating the append is an ordinary retry, because the producer is in the table again.
-    let reply = first_append(&mut bench, 10_000, refusal.offset);
+    let reply = first_append(&mut bench, u64::MAX, refusal.offset);
     assert_eq!((reply.outcome, reply.offset), (Outcome::Committed.code(), end));
     assert_eq!(bench.end_offset(1), end + 1);
 }

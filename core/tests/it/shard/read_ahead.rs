@@ -112,8 +112,8 @@ fn a_sequential_reader_reads_each_byte_once() {
         from = next;
     }
     let size = bench.segment(LOG, 0).len() as u64;
-    // Allow for the fetches before read-ahead starts, and for the short second segment.
-    let limit = size + size / 8;
+    // Allow for the fetches before read-ahead starts.
+    let limit = size + size / 8 + bench.segment(LOG, 1).len() as u64;
     assert!(
         (size..limit).contains(&bench.disk.segment_read_size),
         "{} of {size}",

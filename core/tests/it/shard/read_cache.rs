@@ -169,7 +169,7 @@ fn a_pinned_slab_returns_to_the_window_and_its_substitute_to_the_kernel() {
 
 #[test]
 fn a_limit_of_zero_returns_every_slab_and_leaves_the_window() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::new().copying();
     bench.set_read_cache_size(LARGE);
     bench.fill(LOG, 0..300, RECORD_SIZE);
     bench.set_read_cache_size(0);

@@ -5,6 +5,7 @@ use ringwood_core::frame::code::{BlockOutcome, FetchOutcome, Outcome};
 use ringwood_core::frame::peer::BlockRequest;
 use ringwood_core::id::GroupId;
 use ringwood_core::limits::SECTOR_SIZE;
+use ringwood_core::shard::Input;
 use ringwood_core::shard::{Effect, Shortage};
 
 use crate::support::block::{header_of, positions};
@@ -281,6 +282,7 @@ fn a_late_scrub_read_of_a_replaced_file_reports_no_new_damage() {
 /// new blocks. Returns the number of acknowledged records.
 fn grow_without_checkpoint(bench: &mut Bench, count: u64) -> u64 {
     let mut count = count;
+    bench.step(Input::CannotShare);
     let mut has_grown = false;
     bench.delay(move |operation| {
         has_grown |= matches!(operation, Effect::SegmentWrite { .. });

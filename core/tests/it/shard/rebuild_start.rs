@@ -19,6 +19,7 @@ const RECORD_SIZE: usize = 40_000;
 /// Builds the head of a peer's segment whose first block is `index`.
 pub(super) fn peer_head(bench: &Bench, index: u64) -> Vec<u8> {
     let mut producers = Producers::default();
+    producers.extend(bench.shape.producer_count_max());
     for before in 1..index {
         producers.note_block(&Block::check(&bench.sent(LOG, before)).expect("a valid block"));
     }

@@ -5,7 +5,7 @@ use ringwood_core::frame::Lane;
 use ringwood_core::frame::greeting::Hello;
 
 use crate::support::Bench;
-use crate::support::peer::{PEER, THIRD, hello, vote_request};
+use crate::support::peer::{PEER, THIRD, handshake, hello, vote_request};
 
 const GROUP: u32 = 1;
 
@@ -44,7 +44,7 @@ fn a_restarted_node_votes_once_all_peers_have_connected_or_timed_out() {
 fn a_peer_that_reports_a_higher_durable_lsn_stops_a_node_from_voting() {
     let mut bench = restarted();
     let report = Hello { heard_through: 1 << 30, heard_generation: 1, ..hello(2, Lane::Control) };
-    bench.send(PEER, &report, &[]);
+    bench.inbox.push((PEER, handshake(&report)));
     request_votes(&mut bench, 100);
     assert_eq!(bench.peers.votes_granted, 0);
     let is_report = |text: &String| text.contains("reported durable to node-2");

@@ -13,7 +13,7 @@ const RECORD_SIZE: usize = 40_000;
 
 #[test]
 fn a_small_log_is_relocated_when_the_ring_wraps() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::new().copying();
     let small = record(300, 7);
     bench.append(SMALL, 0, &small);
     bench.turns(4);

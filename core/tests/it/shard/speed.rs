@@ -51,7 +51,7 @@ fn ordinary_appends_cause_no_review_of_their_own_log_or_of_any_other() {
 
 #[test]
 fn a_log_is_reviewed_and_written_once_it_has_enough_for_a_segment_write() {
-    let mut bench = settled_leader(2);
+    let mut bench = settled_leader(2).copying();
     let before = review_count(&bench);
     let count = 2 * Shape::STANDARD.segment_write_size / 100_000;
     bench.fill(1, 1..1 + count as u64, 100_000);

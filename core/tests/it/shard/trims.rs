@@ -5,6 +5,7 @@ use ringwood_core::id::{GroupId, UnixSeconds};
 use ringwood_core::shard::{Effect, Input, Retention, Shortage};
 
 use crate::support::Bench;
+use crate::support::SHAPE;
 use crate::support::wire::record;
 
 const LOG: u32 = 1;
@@ -134,7 +135,7 @@ fn retention_deletes_segments_by_size_or_by_age() {
         (None, Some(1000), 0, 0),
     ] {
         let retention = Retention { bytes, seconds };
-        let mut bench = Bench::new();
+        let mut bench = Bench::alone(1, SHAPE);
         bench.retain(GroupId(LOG), retention);
         // The retention setting takes effect at the restart, so nothing is deleted before it.
         set_date(&mut bench, 2_000_000);
@@ -169,7 +170,7 @@ fn a_trim_frees_a_full_disk_whose_log_has_one_segment() {
 
 #[test]
 fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::alone(1, SHAPE);
     bench.retain(GroupId(LOG), Retention { bytes: None, seconds: Some(1_000) });
     assert!(bench.commits(LOG, 0, &record(100, 0)));
     for elapsed in (0..=1_500).step_by(300) {
@@ -184,7 +185,7 @@ fn a_quiet_log_expires_although_its_node_restarts_more_often_than_the_age() {
 
 #[test]
 fn a_node_that_does_not_know_the_time_starts_no_segments_to_date_its_records() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::alone(1, SHAPE);
     bench.retain(GroupId(LOG), Retention { bytes: None, seconds: Some(1_000) });
     bench.restart();
     for sequence in 0..5 {

@@ -105,7 +105,6 @@ impl Topic<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Topic<'_> {
     /// Which of its settings is not honoured, in its partition with the fewest replicas.
     #[must_use]

@@ -40,7 +40,7 @@ struct Woken {
     task: AtomicWaker,
 }
 
-// Keeps `FetchSet` unwind safe, as in 0.1.5. `AtomicWaker` is not, but every poll replaces its waker.
+// Keeps `FetchSet` unwind safe. `AtomicWaker` is not, but every poll replaces its waker.
 impl RefUnwindSafe for Woken {}
 
 /// The waker of one log.

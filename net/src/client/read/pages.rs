@@ -23,7 +23,6 @@ enum Fetch {
 }
 
 /// The stored pages of one log, for one reader that moves forward.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Pages {
     client: Client,

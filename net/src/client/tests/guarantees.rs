@@ -11,7 +11,7 @@ async fn nothing_is_stored_behind_an_oversized_record_when_stopping_on_failure()
     let client = builder.stop_on_failure().connect().await.unwrap();
     let before = client.enqueue("log-0", "before").await;
     let refused = Outcome::NotCommitted(NotCommittedReason::RecordTooLarge);
-    assert_eq!(client.append("log-0", vec![0; RECORD_SIZE_MAX + 1]).await, refused);
+    assert_eq!(client.append("log-0", vec![0; LARGE_RECORD_SIZE_MAX + 1]).await, refused);
     assert_eq!(client.append("log-0", "after").await, refused);
     assert_eq!(offset(before.await), 0);
     assert_eq!(client.end_offset("log-0").await, Ok(1));

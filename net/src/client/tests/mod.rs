@@ -9,6 +9,7 @@ mod guarantees;
 use std::time::Instant;
 
 use ringwood_core::frame::refusal::Refusal;
+use ringwood_core::limits::LARGE_RECORD_SIZE_MAX;
 use ringwood_core::limits::RECORD_SIZE_MAX;
 
 use super::*;
@@ -188,7 +189,7 @@ async fn connect_reports_each_unreachable_endpoint() {
 async fn invalid_requests_are_refused_locally() {
     let cluster = Cluster::start(&[Behaviour::Leads]).await;
     let client = connect(&cluster, 0).await;
-    let too_large = vec![0; RECORD_SIZE_MAX + 1];
+    let too_large = vec![0; LARGE_RECORD_SIZE_MAX + 1];
     let refused = |reason| Outcome::NotCommitted(reason);
     let outcome = client.append("log-0", too_large).await;
     assert_eq!(outcome, refused(NotCommittedReason::RecordTooLarge));

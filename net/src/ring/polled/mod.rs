@@ -83,7 +83,6 @@ impl Polled {
     }
 }
 
-#[doc(hidden)]
 impl Ring {
     /// Creates a ring in polled mode, with the kernel's thread pinned to `cpu`, if given.
     ///

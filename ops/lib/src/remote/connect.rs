@@ -104,7 +104,7 @@ pub fn denied(cause: impl std::fmt::Display, right: &str) -> Failure {
         .fix(format!("this needs '{right}' on the log; 'ringwood user list' shows your grants"))
 }
 
-/// A listener refuses the hello itself. Those of release 0.1.6 and of Apache Kafka just close the connection.
+/// A listener refuses the hello itself. Apache Kafka just closes the connection.
 fn is_kafka_port((address, fault): &(String, LinkFault)) -> bool {
     match fault {
         LinkFault::Refused { reason, .. } => *reason == Some(RefusedReason::UnexpectedKind),

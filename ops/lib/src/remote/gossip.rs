@@ -113,24 +113,23 @@ impl View {
     }
 }
 
-/// `None` if the node's release has no gossip.
+/// Asks one node for its view.
 pub async fn fetch(
     cluster: ClusterId,
     address: &str,
     timeout: Duration,
     tls: Option<Tls>,
-) -> Result<Option<View>, ConnectionError> {
+) -> Result<View, ConnectionError> {
     let (mut connection, welcome) = Connection::open(address, cluster, tls, timeout).await?;
-    Ok(connection.members().await?.map(|reply| {
-        let me = welcome.nodes.iter().find(|it| it.id == welcome.node);
-        let unseen =
-            welcome.nodes.iter().filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
-        View {
-            schema: "ringwood.gossip.members/v1",
-            node: me.map_or(address.into(), |it| text(&it.name)),
-            condition: Condition::new(&reply),
-            members: reply.members.iter().map(Member::new).collect(),
-            unseen: unseen.map(|it| text(&it.name)).collect(),
-        }
-    }))
+    let reply = connection.members().await?;
+    let me = welcome.nodes.iter().find(|it| it.id == welcome.node);
+    let unseen =
+        welcome.nodes.iter().filter(|voter| reply.members.iter().all(|it| it.node != voter.id));
+    Ok(View {
+        schema: "ringwood.gossip.members/v1",
+        node: me.map_or(address.into(), |it| text(&it.name)),
+        condition: Condition::new(&reply),
+        members: reply.members.iter().map(Member::new).collect(),
+        unseen: unseen.map(|it| text(&it.name)).collect(),
+    })
 }

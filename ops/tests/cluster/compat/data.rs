@@ -1,14 +1,12 @@
-//! Data directories that this release has written, and an earlier one opens or refuses.
+//! Data directories that this release has written, and the last one opens.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use ringwood_core::frame::sum::crc32c;
-use ringwood_testing::{Nodes, Served, command, current, eventually, exits, tempdir};
+use ringwood_testing::{Served, current, eventually};
 
 use super::stored::{Fixture, await_current_level};
-use super::{NEWEST, release, released};
+use super::{NEWEST, release};
 
 #[test]
 fn the_newest_release_reopens_its_directory_after_this_one_is_killed() {
@@ -59,48 +57,5 @@ fn roll_back(name: &str, end: fn(Served)) {
         fixture.assert_content();
         fixture.assert_writers_are_remembered();
         fixture.append_to_all_logs();
-    }
-}
-
-/// A checksum of every file below `dir`.
-pub(super) fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(contents(&path));
-        }
-        let bytes = path.is_file().then(|| fs::read(&path).unwrap());
-        found.insert(path, bytes.map_or(0, |it| crc32c(&it)));
-    }
-    found
-}
-
-#[test]
-fn both_releases_refuse_a_new_or_upgraded_directory_and_change_nothing() {
-    let (Some(first), Some(second)) = (&released(), &release("0.1.1")) else {
-        return;
-    };
-    for (founder, init_args) in [(current(), "--shards 2"), (second, "")] {
-        let home = tempdir();
-        let nodes = Nodes::init(founder, home.path(), 1, &format!("--logs a,b {init_args}"));
-        let dir = &nodes.dirs[0];
-        let served = nodes.serve_all(current(), "");
-        nodes.run(current(), "append b", "kept\n");
-        if founder != current() {
-            nodes.run(current(), "cluster upgrade --yes", "");
-        }
-        drop(served);
-        let before = contents(dir);
-        for (old, cause) in [
-            (first, "format 8 is not known to this version"),
-            (second, "format 8 was written by a newer release"),
-        ] {
-            for verb in ["serve", "unpin --node n1"] {
-                let mut refused = command("timeout", "60");
-                exits(refused.arg(old).args(verb.split(' ')).arg(dir), "", 5, cause);
-            }
-        }
-        assert_eq!(contents(dir), before);
     }
 }

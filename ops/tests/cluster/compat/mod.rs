@@ -3,6 +3,8 @@
 mod clients;
 mod data;
 mod features;
+mod older;
+mod raise;
 mod rollback;
 mod stored;
 mod upgrade;
@@ -13,7 +15,7 @@ use std::path::Path;
 use ringwood_net::ring::{Ring, RingOptions};
 use ringwood_testing::{Nodes, skip};
 
-/// The only release that `.ci/run` builds. `.ci/soak releases` builds all.
+/// The only release that `.ci/run` builds. `.ci/soak releases` builds two older ones.
 pub(crate) const NEWEST: &str = "0.1.7";
 
 /// The binary of a release, from the folder that `RINGWOOD_RELEASED` names or from `target/released`.
@@ -23,8 +25,7 @@ pub(crate) fn release(version: &str) -> Option<String> {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let module = test.split_once("::").map(|it| it.0);
     assert!(
-        version != NEWEST
-            || module.is_none_or(|it| ["compat", "model", "released_api"].contains(&it)),
+        version != NEWEST || module.is_none_or(|it| ["compat", "model"].contains(&it)),
         "move {test} to compat: no other stage of .ci/run builds the newest release"
     );
     if let Err(error) = Ring::new(&RingOptions::default()) {
@@ -37,19 +38,14 @@ pub(crate) fn release(version: &str) -> Option<String> {
     if !Path::new(&built).exists() {
         skip(match version {
             NEWEST => "needs the newest release; run .ci/build-released".into(),
-            _ => format!("needs an older release, {version}; run .ci/build-released all"),
+            _ => format!("needs an older release, {version}; run .ci/build-released {version}"),
         });
         return None;
     }
     Some(built)
 }
 
-/// The first release, which has no catalog.
-pub(crate) fn released() -> Option<String> {
-    release("0.1.0")
-}
-
-/// A trim as this binary takes it. Releases before 0.1.4 know no `--yes` there, and none before 0.2.0 asks.
+/// A trim as this binary takes it. Release 0.1.7 does not ask for confirmation.
 fn trim(binary: &str, log: &str, before: usize) -> String {
     let confirmation = if binary == ringwood_testing::current() { " --yes" } else { "" };
     format!("log trim {log} --before {before}{confirmation}")

@@ -39,7 +39,7 @@ fn await_progress(nodes: &Nodes, client: &str) {
     }
 }
 
-/// Restarts the nodes with these binaries and runs `cluster upgrade`, while a client of each version
+/// Restarts the nodes with these binaries, while a client of each version
 /// appends.
 fn roll(nodes: &Nodes, served: &mut Vec<Served>, old: &str, restarts: &[(usize, &str)]) {
     std::thread::scope(|scope| {
@@ -57,8 +57,6 @@ fn roll(nodes: &Nodes, served: &mut Vec<Served>, old: &str, restarts: &[(usize, 
             nodes.await_health(current());
             await_progress(nodes, old);
         }
-        nodes.run(current(), "cluster upgrade --timeout 60s --yes", "");
-        await_progress(nodes, old);
         for (log, running, producer) in producers {
             drop(running);
             let count = producer.join().expect("every record was acknowledged");

@@ -113,7 +113,7 @@ fn a_delegates_password_never_leads_to_a_grant() {
         ("tool", None, true, false),
     ] {
         let change = Change::Access(vec![password("bob", "a", is_delegated)]);
-        let request = json!({"apply": {"id": 1, "change": change, "on_behalf_of": user}});
+        let request = json!({"apply": {"id": 1, "guard": {"seen": 0, "deadline": 0}, "change": change, "on_behalf_of": user}});
         let request = serde_json::from_value(request).unwrap();
         assert_eq!(catalog.policy.authorise(principal(sender), &request).is_ok(), is_allowed);
     }
@@ -146,7 +146,7 @@ fn the_defaults_for_topics_need_the_right_to_configure_the_cluster() {
     access(catalog, acls.map(AccessChange::AddAcl)).unwrap();
     for (user, is_allowed) in [("tool", true), ("owner", false)] {
         let change = json!({"set_topic_defaults": {"partitions": 2}});
-        let request = json!({"apply": {"id": 1, "change": change, "on_behalf_of": user}});
+        let request = json!({"apply": {"id": 1, "guard": {"seen": 0, "deadline": 0}, "change": change, "on_behalf_of": user}});
         let request = serde_json::from_value(request).unwrap();
         assert_eq!(catalog.policy.authorise(principal("node"), &request).is_ok(), is_allowed);
     }

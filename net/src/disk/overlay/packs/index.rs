@@ -57,7 +57,6 @@ impl PackIndex {
     }
 
     /// The packs with a damaged header, relative to their shard's directory.
-    #[doc(hidden)]
     pub fn damaged(&self) -> impl Iterator<Item = String> {
         let is_damaged = |number: &u64| !is_pack_whole(&self.path, *number).unwrap_or(false);
         self.pieces.numbers().filter(is_damaged).map(pack_path)

@@ -148,7 +148,6 @@ pub struct SharedWriter<'a> {
 
 impl Directory {
     /// Access to the shard's shared files, tables and maps.
-    #[doc(hidden)]
     #[must_use]
     pub fn shared(&self) -> SharedWriter<'_> {
         SharedWriter { directory: self, reader: SharedReader(self.path.clone()) }

@@ -112,7 +112,6 @@ impl Fixture {
 /// Waits until a cluster that an earlier release has left at a lower feature level takes writes.
 #[track_caller]
 pub(in crate::compat) fn await_current_level(fleet: &Fleet) {
-    eventually("the upgrade succeeds", || fleet.succeeds("cluster upgrade --yes"));
     eventually("the cluster is at level 6", || {
         let shown = fleet.output("cluster show -o json");
         shown.status.success() && json(&shown)["level"] == 6
