@@ -17,8 +17,8 @@ use crate::golden::golden;
 const SAMPLE_EVERY: usize = 97;
 
 /// Leader changes allowed while the graph is fixed. Nodes with different views may disrupt each
-/// other once.
-const LATER_LEADER_COUNT_MAX: usize = 1;
+/// other once, and a leader with a broken link hands over to a node with better ones.
+const LATER_LEADER_COUNT_MAX: usize = 2;
 
 fn play(cases: &[Case], every: usize) {
     let all = std::env::var("RINGWOOD_GRAPHS").is_ok_and(|value| value == "all");

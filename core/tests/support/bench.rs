@@ -74,7 +74,9 @@ impl Bench {
         self
     }
 
-    fn of(node: Node) -> Self {
+    fn of(mut node: Node) -> Self {
+        // The scripted peers cannot lead.
+        node.setup.balances_leaders = false;
         let mut bench = Self {
             node,
             peers: Peers { write_time: TURN, ..Peers::default() },

@@ -146,7 +146,7 @@ fn a_removed_node_has_no_rights_until_its_name_is_registered_again() {
 
     let action = old_level.plan(&remove, &<_>::default()).unwrap().1.unwrap();
     old_level.topology.level = crate::topology::Level::V1;
-    old_level.apply(old_level.entry(9, crate::id::UnixSeconds(1), action)).unwrap();
+    old_level.apply(old_level.entry(9, UnixSeconds(1), action)).unwrap();
     assert_eq!(rights(&old_level), [true; 3], "an entry of level 1 revokes nothing");
 }
 
@@ -304,7 +304,6 @@ fn every_catalog_request_has_a_rule_for_every_role() {
         (json!("self_check"), "node"),
         (json!("run_age"), "node"),
         (json!("clock"), "node"),
-        (json!({"find_marker": ["/a", 1, 2]}), "node"),
         (json!({"import": {"group": 1, "source": 1, "first": 0, "start": 0, "fence": 0}}), ADMINS),
         (json!({"listener": {}}), ADMINS),
         (json!({"compare": {"revision": 1, "address": "h:1"}}), "node"),

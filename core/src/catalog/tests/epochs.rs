@@ -100,7 +100,7 @@ fn a_log_with_a_reused_name_starts_above_the_old_epochs_whatever_the_clock_and_t
         change(&mut catalog, now, delete, &health);
         epoch
     });
-    assert_eq!(epochs, [0, 100, 116, 182, 900, 0]);
+    assert_eq!(epochs, [0, 100, 166, 232, 900, 0]);
 }
 
 #[test]

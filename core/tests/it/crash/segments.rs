@@ -123,7 +123,7 @@ fn search(wanted: u64) -> Coverage {
     let mut coverage = Coverage::default();
     let mut seed = 0;
     while coverage.states < wanted {
-        let mut workload = Workload::new(seed);
+        let mut workload = Workload::prepared(seed, |node| node.setup.shared_percent_min = None);
         for turn in 0..600 {
             for _ in 0..workload.rng.below(3) {
                 let group = 1 + workload.rng.below(u64::from(GROUPS)) as u32;

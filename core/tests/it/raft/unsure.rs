@@ -307,7 +307,7 @@ fn accepting_a_loss_has_no_effect_on_an_unsure_minority() {
     let mut raft = unsure(3, &[1, 1], LOG);
     raft.accept_loss(&mut outbox(4096));
     for from in [2, 3] {
-        receive(&mut raft, from, report_of(1, (2, 1), 2, false), 4096);
+        receive(&mut raft, from, report_of(1, (3, 1), 2, false), 4096);
     }
     assert_eq!(raft.possible_loss(), LOG);
 }

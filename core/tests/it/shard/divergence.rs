@@ -195,7 +195,7 @@ fn an_uncached_block_is_read_from_its_segment_for_comparison() {
 /// A peer that returns after an outage announces an old block of every log.
 #[test]
 fn old_blocks_of_several_logs_are_read_one_at_a_time_and_all_are_compared() {
-    let mut bench = Bench::new();
+    let mut bench = Bench::new().copying();
     bench.join_third();
     for log in [LOG, OTHER] {
         let count = bench.fill_to_segment(log, 0, 0, 20_000);

@@ -7,12 +7,12 @@ use std::panic::catch_unwind;
 use ringwood_core::bugs::{Bug, inject};
 use ringwood_core::frame::code::{NotCommittedReason, Outcome};
 use ringwood_core::id::GroupId;
-
 use ringwood_core::log::ring::Ring;
+use ringwood_core::log::segment::SegmentHeader;
 use ringwood_core::shard::{Retention, Shape};
 use ringwood_core::topology::CATALOG;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, File, Node};
 
 /// The ratio of file size to write size is the same as in production.
 const SHAPE: Shape = Shape {
@@ -164,7 +164,14 @@ fn play(seed: u64) {
     let first_segment =
         |cluster: &Cluster, node: usize| cluster.nodes[node].disk.segments(group).first().copied();
     let before: Vec<_> = (0..node_count).map(|node| first_segment(&run.cluster, node)).collect();
-    run.trim(1, 20);
+    // A segment that names a shared journal file is longer than a copied one.
+    let second_start = |node: &Node| {
+        let number = node.disk.segments(group).get(1).copied()?;
+        let header = SegmentHeader::check(&node.disk.files[&File::Segment(group, number)]);
+        Some(header.expect("a valid header").first_offset.0)
+    };
+    let start = run.cluster.nodes.iter().filter_map(second_start).fold(20, u64::max);
+    run.trim(1, start);
     run.cluster.until("the trim to free space", |it| {
         (0..node_count).all(|node| first_segment(it, node) != before[node])
     });
@@ -183,7 +190,7 @@ fn play(seed: u64) {
     run.cluster.delete(run.logs[2].0);
     run.cluster.settle();
     // A leader that was elected on a full disk needs no append to commit in its term.
-    run.trim(1, 21);
+    run.trim(1, start + 1);
     for _ in 0..20 {
         assert_eq!(run.append(1, WAIT_MAX), Ok(()), "a deletion frees no space");
     }

@@ -135,7 +135,7 @@ fn retention_deletes_segments_by_size_or_by_age() {
         (None, Some(1000), 0, 0),
     ] {
         let retention = Retention { bytes, seconds };
-        let mut bench = Bench::alone(1, SHAPE);
+        let mut bench = Bench::alone(1, SHAPE).copying();
         bench.retain(GroupId(LOG), retention);
         // The retention setting takes effect at the restart, so nothing is deleted before it.
         set_date(&mut bench, 2_000_000);

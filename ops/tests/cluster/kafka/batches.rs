@@ -5,6 +5,7 @@ use kafka_protocol::ResponseError as Code;
 use ringwood_core::log::block::batch::seal;
 use ringwood_testing::kafka::batches::{COUNT, compressed, send, value};
 use ringwood_testing::kafka::fetch;
+use ringwood_testing::runtime;
 
 use super::Brokers;
 use ringwood_core::frame::code::ReadMode;
@@ -46,10 +47,11 @@ fn a_compressed_batch_is_served_as_sent_and_native_clients_read_its_records() {
     assert!(read.contains(r#""key":"key""#) && read.contains("9999"), "{read}");
     // A client of wire version 2 gets plain records.
     let mut wire = Wire::greet(&fleet.addresses[&fleet.leader_of("t-0")]);
+    let status = runtime().block_on(async { fleet.client().await.cluster_status().await });
     let mut values = Vec::new();
     while values.len() < expected.len() {
         let from = values.len() as u64;
-        wire.fetch(1, from, ReadMode::Committed);
+        wire.fetch(status.logs["t-0"].id.0, from, ReadMode::Committed);
         let (_, found) = wire.fetched();
         let records = found.records.into_iter().filter(|(offset, _)| *offset >= from);
         values.extend(records.map(|(_, value)| String::from_utf8(value).unwrap()));
