@@ -1,5 +1,4 @@
-//! Adds hiccups, delivery times and causes to a report, because the released report types cannot gain
-//! fields.
+//! Hiccups, delivery times and causes. The JSON output has them beside a report, as lists with one entry for each run.
 
 use std::fmt::{self, Display};
 
@@ -36,6 +35,12 @@ pub struct Annotated<T> {
     pub causes: Vec<Option<Causes>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) estimates: Vec<Estimates>,
+}
+
+impl<T> From<T> for Annotated<T> {
+    fn from(document: T) -> Self {
+        Self::new(document)
+    }
 }
 
 impl<T> Annotated<T> {

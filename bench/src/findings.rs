@@ -81,16 +81,7 @@ impl Document {
     ///
     /// # Errors
     /// `ReadError`.
-    pub fn read(text: &str) -> Result<Vec<Self>, ReadError> {
-        let documents = Self::read_annotated(text)?.into_iter();
-        Ok(documents.map(|it| it.document).collect())
-    }
-
-    /// Like [`read`](Self::read), but keeps hiccup and reader latencies.
-    ///
-    /// # Errors
-    /// `ReadError`.
-    pub fn read_annotated(text: &str) -> Result<Vec<Annotated<Self>>, ReadError> {
+    pub fn read(text: &str) -> Result<Vec<Annotated<Self>>, ReadError> {
         Self::from_json(serde_json::from_str(text).map_err(ReadError::Json)?)
     }
 
@@ -220,13 +211,8 @@ pub(crate) struct Headline {
 
 impl Findings {
     /// Appends a document.
-    pub fn add(&mut self, document: Document) {
-        self.add_annotated(Annotated::new(document));
-    }
-
-    /// Appends a document with its hiccup and reader latencies.
-    pub fn add_annotated(&mut self, document: Annotated<Document>) {
-        self.documents.push(document);
+    pub fn add(&mut self, document: impl Into<Annotated<Document>>) {
+        self.documents.push(document.into());
     }
 
     pub(crate) fn floors(&self) -> impl Iterator<Item = &FloorReport> {
@@ -465,7 +451,7 @@ pub(crate) mod tests {
             let mut causes = crate::causes::tests::sample();
             causes.all.parts[0].node = Some(text.into());
             run.causes.push((mode == OPEN).then_some(causes));
-            findings.add_annotated(run);
+            findings.add(run);
         }
         let at = |rate| Report { rate_per_s: Some(rate), acked_per_s: rate as f64, ..run(OPEN) };
         let sweep = Sweep::new(vec![at(10_000), at(20_000)]);
@@ -492,8 +478,8 @@ pub(crate) mod tests {
     fn json_output_round_trips() {
         let printed = serde_json::to_string(&sample("log-0")).unwrap();
         let mut again = Findings::default();
-        for document in Document::read_annotated(&printed).unwrap() {
-            again.add_annotated(document);
+        for document in Document::read(&printed).unwrap() {
+            again.add(document);
         }
         assert_eq!(serde_json::to_string(&again).unwrap(), printed);
     }
@@ -503,7 +489,8 @@ pub(crate) mod tests {
         let read = |report: Value| Document::read(&report.to_string()).unwrap();
         let runs = vec![run(OPEN), run(OPEN)];
         let repeats = read(serde_json::to_value(Repeats::new(runs)).unwrap());
-        assert!(matches!(repeats[..], [Document::Run(_), Document::Run(_)]));
+        let documents = Vec::from_iter(repeats.into_iter().map(|it| it.document));
+        assert!(matches!(documents[..], [Document::Run(_), Document::Run(_)]));
     }
 
     #[test]

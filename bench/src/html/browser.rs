@@ -59,7 +59,7 @@ fn each_curve_of_a_plot_has_its_own_look() {
     let mut findings = sample("log-0");
     let run = crate::delivery::tests::subscribed(7, 0);
     let saved = serde_json::to_string(&run).unwrap();
-    findings.add_annotated(Document::read_annotated(&saved).unwrap().remove(0));
+    findings.add(Document::read(&saved).unwrap().remove(0));
     let drawn = browse(name, &Html(&findings).to_string()).stdout;
     let drawn = String::from_utf8_lossy(&drawn);
 

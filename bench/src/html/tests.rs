@@ -115,7 +115,7 @@ fn a_saved_run_with_subscribers_is_a_load_of_its_own_and_shows_delivery() {
     findings.add(Document::Run(run.document.clone().into()));
     let sweep = run.clone().map(|it| Sweep::new(vec![it]));
     for saved in [serde_json::to_string(&run), serde_json::to_string(&sweep)] {
-        findings.add_annotated(Document::read_annotated(&saved.unwrap()).unwrap().remove(0));
+        findings.add(Document::read(&saved.unwrap()).unwrap().remove(0));
     }
     let page = Html(&findings).to_string();
     assert!(page.contains("2 subscribers, delivery</dt><dd><b>p99 7"));

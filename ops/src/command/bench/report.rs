@@ -140,10 +140,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
     // Read the inputs first, so that a bad file fails before the run.
     for path in &args.from {
         let documents = read(path, "ringwood bench -o json")?.into_iter();
-        documents.for_each(|document| page.findings.add_annotated(document));
+        documents.for_each(|document| page.findings.add(document));
     }
     if let Some(path) = &args.rivals {
-        page.findings.add_annotated(read_rivals(path)?);
+        page.findings.add(read_rivals(path)?);
     }
     let measured = if !args.kafka.is_empty() {
         page.check_writable()?;
@@ -174,7 +174,7 @@ struct Page {
 impl Page {
     /// Rewrites the page, so that an interrupted run keeps its results.
     fn add(&mut self, document: Annotated<Document>) -> Result<(), Failure> {
-        self.findings.add_annotated(document);
+        self.findings.add(document);
         self.write()
     }
 
@@ -205,7 +205,7 @@ impl Page {
 pub(super) fn read(path: &Path, printer: &str) -> Result<Vec<Annotated<Document>>, Failure> {
     let text =
         ringwood_net::text::read(path).map_err(|error| read_failure(path, error, printer))?;
-    Document::read_annotated(&text).map_err(|error| read_failure(path, error, printer))
+    Document::read(&text).map_err(|error| read_failure(path, error, printer))
 }
 
 fn read_rivals(path: &Path) -> Result<Annotated<Document>, Failure> {

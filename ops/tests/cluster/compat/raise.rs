@@ -9,24 +9,22 @@ use ringwood_testing::{command, current, eventually, json};
 use super::stored::{Fixture, await_current_level};
 use super::{NEWEST, release};
 
-/// The steps of the migration and of the raise replace files, and so end with a rename.
+/// Each step of the migration writes one file, and then syncs the directory.
 #[test]
-fn a_node_that_is_killed_at_any_rename_completes_its_migration() {
-    for (name, count_min) in [("0.1.0/stopped", 3), ("0.1.3/stopped", 2)] {
-        let kill_count = (1..).take_while(|number| is_killed_at_rename(name, *number)).count();
+fn a_node_that_is_killed_after_any_step_completes_its_migration() {
+    for (name, count_min) in [("0.1.0/stopped", 4), ("0.1.3/stopped", 2)] {
+        let kill_count = (1..).take_while(|number| is_killed_at_sync(name, *number)).count();
         assert!(kill_count >= count_min, "{name} has {kill_count} steps");
     }
 }
 
-/// Returns false if the node reaches the level before one of its threads makes this many renames.
-fn is_killed_at_rename(name: &str, number: usize) -> bool {
+/// Returns false if the node reaches the level before one of its threads syncs the directory this often.
+fn is_killed_at_sync(name: &str, number: usize) -> bool {
     let mut fixture = Fixture::extract(name);
-    let calls = "rename,renameat,renameat2";
-    let options = format!(
-        "--daemonize -f -qq -o /dev/null --trace={calls} --inject={calls}:signal=KILL:when={number}"
-    );
-    let mut strace = command("strace", &options);
-    strace.args([current(), "serve"]).arg(fixture.fleet.dir("n1"));
+    let dir = fixture.fleet.dir("n1").canonicalize().unwrap();
+    let mut strace = command("strace", "--daemonize -f -qq -o /dev/null --trace=fsync");
+    strace.arg(format!("--inject=fsync:signal=KILL:when={number}")).arg("-P").arg(&dir);
+    strace.args([current(), "serve"]).arg(&dir);
     strace.args(fixture.serve_args("n1").split(' ')).args(["--spin", "never"]);
     let mut traced = strace.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let mut is_killed = false;
