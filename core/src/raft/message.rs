@@ -1,7 +1,7 @@
 //! The inputs and outputs of Raft. They carry no payloads; the shard converts them to and from frames.
 
 use crate::id::{GroupId, Index, Lsn, Nanos, NodeId, Term};
-use crate::limits::{BLOCK_SIZE_MAX, TAIL_KEEP_COUNT, UNDECIDED_SIZE_MAX, VOTER_COUNT_MAX};
+use crate::limits::{BLOCK_SIZE_MAX, TAIL_KEEP_COUNT, UNDECIDED_SIZE_MAX};
 use crate::log::{HardState, PossibleLoss};
 
 use super::unsure::Report;
@@ -39,9 +39,10 @@ impl Bounds {
     };
 }
 
+#[cfg(feature = "sim")]
 impl Config {
     pub(super) fn assert_valid(&self) {
-        assert!(self.voters.len() <= VOTER_COUNT_MAX, "too many voters");
+        assert!(self.voters.len() <= crate::limits::VOTER_COUNT_MAX, "too many voters");
         assert!(self.voters.contains(&self.me), "this node is a voter");
         assert!(self.voters.is_sorted(), "the voters are sorted");
         assert!(self.voters.windows(2).all(|pair| pair[0] != pair[1]), "the voters are distinct");

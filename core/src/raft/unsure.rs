@@ -28,9 +28,7 @@ use std::collections::BTreeMap;
 
 use super::scope::Scope;
 use super::timer::Timer;
-use super::{
-    Config, ConfigurationEntry, ConfigurationReport, Outbox, Output, Raft, RoleState, candidate,
-};
+use super::{ConfigurationEntry, ConfigurationReport, Outbox, Output, Raft, RoleState, candidate};
 use crate::bugs::{self, Bug};
 use crate::id::{Index, Nanos, NodeId, Term};
 use crate::log::{HardState, PossibleLoss, Tail};
@@ -111,7 +109,7 @@ impl Raft {
     #[must_use]
     pub fn unsure(
         now: Nanos,
-        config: Config,
+        config: crate::raft::Config,
         hard: HardState,
         tail: Tail,
         commit: Index,

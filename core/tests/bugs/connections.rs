@@ -3,14 +3,14 @@
 //! The node must reject a connection without a handshake before it buffers anything, and must never
 //! panic.
 
-use ringwood_core::frame::greeting::Hello;
 use ringwood_core::frame::peer::{AppendEntries, AppendEntriesAck, VoteReply, VoteRequest};
 use ringwood_core::frame::{Gate, Kind, Lane};
 use ringwood_core::id::ConnectionId;
 use ringwood_core::shard::Shape;
 
 use crate::raft::world::Random;
-use crate::samples::{hello, samples};
+use crate::samples::samples;
+use crate::support::peer::{handshake, hello};
 use crate::support::wire::assemble;
 use crate::support::{Disk, Node};
 
@@ -136,8 +136,9 @@ impl Run {
 
     fn connect_as_peer(&mut self, lane: Lane) -> ConnectionId {
         let connection = self.connect();
-        let body = Hello { node: 2 + self.random.below(2), shard: 0, lane: lane.code(), ..hello() };
-        self.node.send(connection, &body, &[]);
+        self.node.inbox.push((connection, handshake(&hello(2 + self.random.below(2), lane))));
+        self.node.deliver();
+        assert!(!self.node.closed.contains(&connection), "a peer's handshake is accepted");
         connection
     }
 }

@@ -11,8 +11,8 @@ use ringwood_core::catalog::request::Guard;
 use ringwood_core::catalog::{Change, Health};
 use ringwood_core::id::NodeId;
 use ringwood_core::shard::observe::INFO_LABEL;
-use ringwood_core::topology::Level;
-use tokio::time::timeout;
+use ringwood_core::topology::{AWAITS_LEVEL, Level};
+use tokio::time::{Instant, timeout};
 
 use super::Control;
 use super::writes::Author;
@@ -21,12 +21,22 @@ use crate::{clock, config};
 /// The pause between two attempts to raise the level. The catalog's first entry ends it early.
 const RAISE_PAUSE: Duration = Duration::from_millis(500);
 
+/// The server log gives the cause of a wait that lasts this long.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+
 impl Control {
     /// Returns once the shards use a topology that takes writes. It needs only the catalog's majority: an absent node marks
     /// its directory when it starts.
     pub(super) async fn raise_level(&self) {
         let level = || self.catalog().topology().level;
+        let mut report_at = Some(Instant::now() + REPORT_AFTER);
         while !self.catalog().topology().takes_writes() {
+            if report_at.take_if(|at| *at <= Instant::now()).is_some() {
+                let is_founded = self.catalog().topology().is_founded();
+                let hint =
+                    if is_founded { "" } else { "; 'ringwood status' names missing founders" };
+                self.setup.notices.report(format!("{AWAITS_LEVEL}{hint}"));
+            }
             let before = level();
             self.mark_running_nodes().await;
             // The catalog's leader writes the first entry.

@@ -137,7 +137,6 @@ fn without_a_terminal_only_changes_that_delete_or_are_final_need_confirmation() 
         "topic alter t -p 2",
         "backup prune b --keep 1",
         "cluster set --shards 3",
-        "cluster upgrade",
     ] {
         fleet.fails(5, args, "add --yes");
     }
@@ -146,6 +145,7 @@ fn without_a_terminal_only_changes_that_delete_or_are_final_need_confirmation() 
     fleet.run("log alter a --retain-for off --max-record-size 2MiB");
     fleet.run("topic alter t -c retention.ms=-1 -c max.message.bytes=2MiB");
     fleet.run("cluster set --heal-after 1h");
+    assert!(fleet.run("cluster upgrade").contains("nothing needs to change"));
 }
 
 #[test]

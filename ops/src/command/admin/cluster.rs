@@ -152,7 +152,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> Result<Exit, Failure> {
             Ok(Exit::Ok)
         }
         Subcommand::Upgrade(flags) => {
-            flags.run(&client, Change::Upgrade, Ask::Always, global).await
+            // A higher level ends the rollback.
+            let is_latest = overview(&client).await?.level >= Level::LATEST.0;
+            let ask = if is_latest { Ask::Never } else { Ask::Always };
+            flags.run(&client, Change::Upgrade, ask, global).await
         }
     }
 }
