@@ -40,6 +40,7 @@ fn is_killed_at_sync(name: &str, number: usize) -> bool {
     if is_killed {
         fixture.serve("n1");
         await_current_level(&fixture.fleet);
+        fixture.abort_open_transaction();
         fixture.assert_records();
     }
     is_killed
