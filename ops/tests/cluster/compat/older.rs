@@ -9,7 +9,7 @@ use ringwood_testing::{Nodes, command, current, exits, tempdir};
 
 use super::release;
 
-/// A checksum of every file below `dir`.
+/// A checksum of every file below `dir`, except the lock file, which every start writes.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -20,6 +20,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, u32> {
         let bytes = path.is_file().then(|| fs::read(&path).unwrap());
         found.insert(path, bytes.map_or(0, |it| crc32c(&it)));
     }
+    found.remove(&dir.join("lock"));
     found
 }
 
@@ -37,12 +38,13 @@ fn a_node_waits_until_its_older_peers_are_stopped_and_they_then_refuse_their_dir
         let Some(old) = &release(version) else { return };
         let home = tempdir();
         let nodes = Nodes::init(old, home.path(), 3, "--logs a");
-        let mut served = nodes.serve_all(old, "--spin never");
-        nodes.run(old, "append a", "first\n");
+        // `serve_all` would ask for their health with this release's client.
+        let mut served = Vec::from_iter((0..3).map(|node| nodes.serve(old, node, "--spin never")));
+        nodes.run(old, "append a --timeout 60s", "first\n");
         served.remove(0).end();
         assert_start_is_refused(current(), &nodes.dirs[0], "a release before 0.1.7 runs on n2, n3");
         served.push(nodes.serve(old, 0, "--spin never"));
-        nodes.run(old, "append a", "second\n");
+        nodes.run(old, "append a --timeout 60s", "second\n");
         drop(served);
 
         let served = nodes.serve_all(current(), "--spin never");
