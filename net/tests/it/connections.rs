@@ -120,7 +120,8 @@ fn invalid_appends_are_not_committed() {
         epoch: 2,
     };
     let record = b"\x03\0\0\0abc";
-    assert_eq!(refused(Append { group: 99, ..one }, record), NotCommittedReason::UnknownLog);
+    // The node may have yet to learn of a log with this number.
+    assert_eq!(refused(Append { group: 99, ..one }, record), NotCommittedReason::NotLeader);
     for record_count in [2, 0] {
         let append = Append { record_count, ..one };
         assert_eq!(refused(append, record), NotCommittedReason::Malformed);
