@@ -21,14 +21,14 @@ fn voters() -> [Voter; 1] {
 
 /// A catalog after these changes, as it is read from disk.
 fn after(changes: &[Change]) -> Catalog {
-    let mut it = Catalog::founding(Topology::founding(&voters(), &[], &Placement::SINGLE));
-    it.enable();
-    it.apply(it.entry(1, TIME, it.found(it.topology()))).unwrap();
+    let mut catalog = Catalog::founding(Topology::founding(&voters(), &[], &Placement::SINGLE));
+    catalog.enable();
+    catalog.apply(catalog.entry(1, TIME, catalog.found(catalog.topology()))).unwrap();
     for (id, change) in (2..).zip(changes) {
-        let action = it.plan(change, &Health::default()).unwrap().1.unwrap();
-        it.apply(it.entry(id, TIME, action)).unwrap();
+        let action = catalog.plan(change, &Health::default()).unwrap().1.unwrap();
+        catalog.apply(catalog.entry(id, TIME, action)).unwrap();
     }
-    Catalog::decode(&it.encode()).unwrap()
+    Catalog::decode(&catalog.encode()).unwrap()
 }
 
 fn grant(grants: &[Grant]) -> Change {

@@ -20,7 +20,8 @@ use crate::client::progress::Progress;
 use crate::security::Tls;
 use crate::threading::block_on_new_thread;
 
-/// A peer that is silent for this long counts as stopped.
+/// A peer that is silent for this long counts as stopped. The connection, TLS and the hello take three round trips, which is
+/// 1.2 s at 400 ms.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 impl Founding {

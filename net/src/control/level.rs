@@ -21,7 +21,7 @@ use crate::{clock, config};
 /// The pause between two attempts to raise the level. The catalog's first entry ends it early.
 const RAISE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The server log gives the cause of a wait that lasts this long.
+/// The server log gives the cause of a wait that lasts this long. It exceeds the longest election and the raise's round trips.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 impl Control {

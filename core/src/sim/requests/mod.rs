@@ -414,10 +414,11 @@ impl World {
     fn follow(&mut self, node: usize) {
         while let Some(entry) = self.log.get(self.nodes[node].applied_count).cloned() {
             let id = entry.id;
-            let it = &mut self.nodes[node];
-            let result = verdict(it.catalog.apply(entry));
-            it.applied_count += 1;
-            let waiters: Vec<_> = it.waiters.extract_if(.., |_, write| write.id == id).collect();
+            let replica = &mut self.nodes[node];
+            let result = verdict(replica.catalog.apply(entry));
+            replica.applied_count += 1;
+            let waiters: Vec<_> =
+                replica.waiters.extract_if(.., |_, write| write.id == id).collect();
             for (_, write) in waiters {
                 match result.clone() {
                     Some(result) => self.reply(node, write, result),

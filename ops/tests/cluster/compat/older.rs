@@ -32,7 +32,7 @@ fn assert_start_is_refused(binary: &str, dir: &Path, cause: &str) {
 }
 
 #[test]
-#[ignore = "needs older releases"]
+#[ignore = "needs releases 0.1.0 and 0.1.6, which take too long to build in the gate; .ci/soak releases runs it"]
 fn a_node_waits_until_its_older_peers_are_stopped_and_they_then_refuse_their_directories() {
     for version in ["0.1.0", "0.1.6"] {
         let Some(old) = &release(version) else { return };
